@@ -4,7 +4,9 @@ import { h } from './dom.js';
 import { timeText } from './show.js';
 import uPlot from './uplot.js';
 
-const HEIGHT_REM = 9;
+const HEIGHT_REM = 9.5;
+/** The labels of promotions stand above the plot, where no line crosses them. */
+const LABEL_REM = 1.2;
 /** Width of the value axis. The tracks of the timeline have a label of the same width, so their times line up. */
 const AXIS_REM = 4.5;
 const HUES = [250, 320, 170, 70, 20, 210];
@@ -58,16 +60,18 @@ function options(node, colours, rem, fontFamily) {
     const stroke = `oklch(0.6 0.15 ${HUES[index % HUES.length]})`;
     return { label, stroke, width: 2, dash: index >= HUES.length ? [6, 4] : [], points: { show: false, filter: isolatedPoints, size: 6, fill: stroke }, value: (_, value) => (value === null ? '–' : format(value)) };
   };
+  // A time at the right edge would be cut off.
+  const fitsLabel = ({ scales: { x } }, second) => ((x.max - second) / (x.max - x.min)) * (node.clientWidth - AXIS_REM * rem) > 1.2 * rem;
   const tooltip = Object.assign(document.createElement('div'), { className: 'tooltip', hidden: true });
   return {
     width: node.clientWidth,
     height: HEIGHT_REM * rem,
-    padding: [0.6 * rem, 0, 0, 0],
+    padding: [LABEL_REM * rem, 0, 0, 0],
     legend: { show: lines.length > 1, live: false },
     cursor: { y: false, drag: { x: false }, sync: { key: 'timeline' } },
-    scales: { x: { range: () => node.chart.range.map((moment) => moment / 1_000) }, y: { range: (_, __, top) => [0, 1.35 * Math.max(top ?? 0, minTop)] } },
+    scales: { x: { range: () => node.chart.range.map((moment) => moment / 1_000) }, y: { range: (_, __, top) => [0, 1.1 * Math.max(top ?? 0, minTop)] } },
     axes: [
-      { ...axis, size: 1.8 * rem, space: 5 * rem, incrs: [60, 120, 300, 600, 1_800, 3_600, 7_200, 21_600, 43_200], values: (_, seconds) => seconds.map((second) => timeText(1_000 * second).slice(0, 5)) },
+      { ...axis, size: 1.8 * rem, space: 5 * rem, incrs: [60, 120, 300, 600, 1_800, 3_600, 7_200, 21_600, 43_200], values: (plot, seconds) => seconds.map((second) => (fitsLabel(plot, second) ? timeText(1_000 * second).slice(0, 5) : '')) },
       { ...axis, size: AXIS_REM * rem, space: 1.8 * rem, values: (_, values) => values.map(format) },
     ],
     series: [{}, ...lines.map(series)],
@@ -92,15 +96,15 @@ function drawEvents(plot, { outages, promotions }, colours, font) {
   canvas.save();
   canvas.fillStyle = colours.outage;
   for (const { from, to } of outages) canvas.fillRect(xOf(from), box.top, Math.max(3 * uPlot.pxRatio, xOf(to) - xOf(from)), box.height);
-  Object.assign(canvas, { fillStyle: colours.promotion, font, textAlign: 'right', textBaseline: 'top' });
+  Object.assign(canvas, { fillStyle: colours.promotion, font, textAlign: 'right', textBaseline: 'bottom' });
   let freeUpTo = Infinity;
   for (const { moment, label } of promotions) {
     const [x, gap] = [xOf(moment), 6 * uPlot.pxRatio];
     canvas.fillRect(x, box.top, uPlot.pxRatio, box.height);
-    const left = x - gap - canvas.measureText(label).width;
+    const left = x - canvas.measureText(label).width;
     if (x > freeUpTo || left < box.left) continue; // Newest first: a label that would overlap a newer one is left out.
-    canvas.fillText(label, x - gap, box.top);
-    freeUpTo = left;
+    canvas.fillText(label, x, box.top - gap / 3);
+    freeUpTo = left - gap;
   }
   canvas.restore();
 }

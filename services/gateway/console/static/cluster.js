@@ -214,7 +214,7 @@ function details(server) {
   if (server.down) return server.down;
   if (server.downtime) return `downtime: ${server.downtime.reason || server.downtime.by}`;
   const [source] = server.sources ?? [];
-  if (source?.stopped) return source.stopped;
+  if (source?.stopped) return source.io === 'on' ? 'SQL thread stopped' : source.stopped;
   return [
     server.version?.replace(/-.*/, ''),
     source && (source.lag === undefined ? 'lag unknown' : source.lag > (source.delay ?? 0) ? `${span(source.lag * 1_000)} behind` : 'up to date'),

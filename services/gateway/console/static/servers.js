@@ -21,6 +21,7 @@ export function serverTable(id, cluster, servers) {
   const rank = (name) => (name === cluster.primary ? -2 : WORST_FIRST.indexOf(stateOf(name)));
   const names = [...servers.keys()].sort((first, second) => rank(first) - rank(second));
   const shown = expanded.has(id) ? names : names.slice(0, MAX_ROWS);
+  const agents = cluster.health?.agents;
   const row = (name) => {
     const server = servers.get(name);
     const isPrimary = name === cluster.primary;
@@ -31,7 +32,7 @@ export function serverTable(id, cluster, servers) {
       lag(server),
       isPrimary ? NONE : (transactionsBehind(readingOf(name), readingOf(cluster.primary))?.toLocaleString('en') ?? NONE),
       semiSync(server),
-      freeDisk(cluster.health?.agents?.[name]),
+      ...(agents ? [freeDisk(agents[name])] : []),
       readiness(cluster.health?.replicas?.[name]),
     ];
   };
@@ -42,7 +43,7 @@ export function serverTable(id, cluster, servers) {
   return h(
     'section',
     { class: 'servers' },
-    table('Servers', ['Server', 'Role', 'Replication', 'Lag', 'Transactions behind', 'Semi-sync', 'Disk free', 'Readiness'], shown.map(row)),
+    table('Servers', ['Server', 'Role', 'Replication', 'Lag', 'Transactions behind', 'Semi-sync', ...(agents ? ['Disk free'] : []), 'Readiness'], shown.map(row)),
     shown.length < names.length && h('button', { type: 'button', class: 'chip', onclick: expand }, `Show all ${names.length} servers`),
   );
 }

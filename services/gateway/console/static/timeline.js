@@ -11,7 +11,7 @@ const MINUTE = 60_000;
 const RANGES = { 'Last 10 min': 10 * MINUTE, 'Last hour': 60 * MINUTE, 'Last day': 24 * 60 * MINUTE };
 const PROMOTIONS = ['dead_primary', 'dead_co_primary', 'forced_failover', 'forced_takeover', 'switchover'];
 const MARKS = { running: 'working', succeeded: 'good', failed: 'critical', cancelled: 'paused' };
-const MIN_RANGE = 5 * MINUTE;
+const MIN_RANGE = 2 * MINUTE;
 /** Further replicas are left out of the chart: those with the lowest lag. */
 const MAX_LINES = 8;
 
@@ -51,7 +51,7 @@ export function timeline(id, primary, recoveries) {
     { class: 'timeline', 'aria-label': 'Timeline' },
     h('header', null, h('h2', null, 'Timeline'), Object.keys(RANGES).map((name) => h('button', { key: name, type: 'button', class: 'chip', 'aria-pressed': String(name === chosen), onclick: choose(name) }, name))),
     row('Primary', terms(primary, recoveries, Math.max(start, knownSince(id, recoveries, lagHistory)), end).map(({ server, from, to }, index) => h('span', { class: `term term${index % 2}`, title: `${server} until ${timeText(to)}`, style: { left: `${at(from)}%`, width: `${at(to) - at(from)}%` } }, longName(server)))),
-    row('Events', events(recoveries, changes).filter(({ moment }) => moment >= start).map(({ moment, state, text, link }) => h('a', { class: 'event', href: link, title: `${timeText(moment)} ${text}`, style: { left: `${at(moment)}%` } }, mark(state, text)))),
+    row('Events', events(recoveries, changes).filter(({ moment }) => moment >= start).map(({ moment, state, text, link }) => h('a', { class: link ? 'event' : 'event onset', href: link, title: `${timeText(moment)} ${text}`, style: { left: `${at(moment)}%` } }, mark(state, text)))),
     chart('Transactions per second', writes, (rate) => rate.toLocaleString('en', { notation: 'compact' }), 1),
     chart('Replication lag', lagLines(times, lagHistory), (seconds) => (seconds < 600 ? `${Number(seconds.toFixed(1))} s` : span(1_000 * seconds)), 5),
   );
@@ -98,7 +98,7 @@ function terms(primary, recoveries, start, end) {
   return server && start < end ? [...periods, { server, from: start, to }] : periods;
 }
 
-/** Return the findings that began, then the recoveries, which are drawn above them. */
+/** Return the findings that began, then the recoveries. Only a recovery has a link. */
 function events(recoveries, changes) {
   const begun = changes.filter(({ after }) => after !== 'FINDING_KIND_NO_PROBLEM');
   return [
