@@ -76,6 +76,7 @@ def by_file(file: str, **facts: Any) -> Instance:
 
 STRANGER = replace(P, reported_replicas=(key("stranger"),))
 TOOL = replace(STRANGER, replica_reports=(ReportedReplica(key("stranger"), log_reader=True),))
+NEIGHBOUR = replace(TOOL, replica_reports=(*TOOL.replica_reports, ReportedReplica(key("stranger"), server_id=99)))
 ERRANT = tuple(replace(log, earlier_gtids=f"{log.earlier_gtids},{A.server_uuid}:1") for log in LOGS)
 YOUNG = (*LOGS[:2], *(replace(log, is_recent=True) for log in LOGS[2:]))
 GIVEN_UP = with_facts(record_of(P, at(5)), at(5), is_given_up=True)
@@ -105,6 +106,7 @@ REQUESTS = {
     "its position is unknown": (planned(P, at(100, gtid_positioning=False)), NEEDED),
     "a sibling is down, without GTIDs": (planned(P, replace(A, gtid_mode="OFF"), down_at(100), of="a"), NEEDED),
     "an unknown replica": (planned(STRANGER), NEEDED),
+    "an unknown replica at the address of a tool": (planned(NEIGHBOUR), NEEDED),
     "a tool, whose file the server keeps": (planned(TOOL), "log.10"),
     "the minimum age": (planned(P, A, logs=YOUNG), "log.3"),
     "a named file overrides that": (planned(P, A, logs=YOUNG, oldest_log="log.9"), "log.9"),
