@@ -140,6 +140,7 @@ class Setup:
             option_file=OptionFile.ALL_READ_ONLY,
             stock_channels=True,
             co_primary=deployment.replica if deployment.has_co_primaries else "",
+            partner_domain=2,  # The preflight asks for it.
             fleet_policy="--mode advise" if deployment.fleet_advises else "",
             agents_copy=self.has_agents,
             node_sites=SITES[: self.node_count],

@@ -63,6 +63,7 @@ class Layout:
         stock_channels: Heartbeat, timeout and retry interval of replication are the server's defaults, not 1 to 2 s.
         privileged_clients: The account of the applications has `ALL ON *.*`.
         co_primary: Replica from which the primary replicates as well; empty = none.
+        partner_domain: MariaDB: the `gtid_domain_id` of that replica; all other servers have 0.
         fleet_policy: Options of `primacy policy set fleet`; empty = none.
         virtual_ips: The agents manage `VIRTUAL_IPS`.
         options: Further options of every server, which win over all others.
@@ -79,6 +80,7 @@ class Layout:
     sync_binlog: int = 1
     privileged_clients: bool = False
     co_primary: str = ""
+    partner_domain: int = 0
     fleet_policy: str = ""
     virtual_ips: bool = False
     options: tuple[str, ...] = ()
@@ -324,6 +326,8 @@ class Server:
         if layout.semi_sync is SemiSync.NO_TIMEOUT:
             options.append(f"--rpl-semi-sync-{source}-timeout={_A_DAY_MS}")
             options.append(f"--rpl-semi-sync-{source}-wait-point=AFTER_SYNC")
+        if self.mariadb and layout.partner_domain and self.spec.name == layout.co_primary:
+            options.append(f"--gtid-domain-id={layout.partner_domain}")
         if not layout.stock_channels:
             options.append(f"--{replica}-net-timeout=2")
         read_only = replica_file or layout.option_file is OptionFile.ALL_READ_ONLY

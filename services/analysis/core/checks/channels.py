@@ -142,6 +142,25 @@ def _left_over(subject: Subject) -> Verdict:
     return Fault(words, tuple(str(drop(channel.name)) for channel in left for drop in drops))
 
 
+def _co_primary_domain(subject: Subject) -> Verdict:
+    """Report the passive half of a MariaDB pair that shares its GTID domain with the other half.
+
+    Example: db1 logs 0-1-101 and dies before it has sent it. db2 is promoted, and logs 0-2-101. When db1 returns, each
+    receives a second number 101, and stops with error 1950. With a domain for each, both transactions are applied.
+    """
+    settings = subject.instance.settings
+    if not subject.dialect.mariadb or subject.is_primary or settings is None or settings.gtid_domain_id is None:
+        return None
+    for partner in subject.replicas:
+        domain = partner.settings.gtid_domain_id if partner.settings is not None else None
+        if partner.key in subject.instance.sources and domain == settings.gtid_domain_id:
+            return Fault(
+                f"gtid_domain_id = {domain}, as on its co-primary {partner.key}",
+                remedy="set gtid_domain_id to an unused number in the option file, then restart the server",
+            )
+    return None
+
+
 def _delay(subject: Subject) -> Verdict:
     delays = [channel for channel in subject.channels if channel.sql_delay]
     if not delays:
@@ -195,6 +214,12 @@ CHANNEL_RULES: Final = (
         Impact.RISK,
         "after a restart it replicates from its former source again",
         _left_over,
+    ),
+    Problem(
+        "co-primary-domain",
+        Impact.RISK,
+        "after a crash of the primary, replication between the co-primaries can stop with error 1950",
+        _co_primary_domain,
     ),
     Problem("replication-delay", Impact.NOTE, "if it is promoted, writes wait until it has caught up", _delay),
     Problem(

@@ -20,7 +20,7 @@ from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap
-from services.shared.topology.server import Flavor, SemiSync
+from services.shared.topology.server import Flavor, SemiSync, ServerSettings
 from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.snapshot import Cluster
 
@@ -657,6 +657,19 @@ def test_binlog_admin_is_advised_where_super_does_not_include_it() -> None:
     assert said(looked_at(MARIA, newer), "binlog-admin-grant") == [
         ("p", NOTE, ("GRANT BINLOG ADMIN ON *.* TO 'primacy'@'%'",))
     ]
+
+
+@pytest.mark.parametrize(("partner_domain", "is_reported"), [(0, True), (2, False)])
+def test_mariadb_co_primaries_need_a_domain_each(partner_domain: int, is_reported: bool) -> None:
+    changes = {
+        P: instance(channels=(channel(Flavor.MARIADB, source=R1),), settings=ServerSettings(gtid_domain_id=0)),
+        R1: instance(settings=ServerSettings(gtid_domain_id=partner_domain)),
+        R2: instance(settings=ServerSettings(gtid_domain_id=0)),
+    }
+
+    advice = said(looked_at(Flavor.MARIADB, changes), "co-primary-domain")
+
+    assert advice == ([(R1.host, WARNING, ())] if is_reported else [])
 
 
 def test_same_server_uuid_is_reported() -> None:
