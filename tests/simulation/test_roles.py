@@ -671,7 +671,7 @@ async def assert_closed(fleet: Fleet, primaries: Collection[Server]) -> None:
     assert cluster.published in primaries
     assert list(cluster.defects()) == [f"{cluster.published} commits no writes"]
     assert (health.verdict, health.closure.reason) == (health_pb2.VERDICT_HEALTHY, "moved"), health.story
-    assert health.story.now.startswith("writes are closed by")
+    assert health.story.now.startswith("writes are disabled by")
     assert not recovery_node(fleet).state.open_records()
 
 

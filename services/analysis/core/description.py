@@ -197,7 +197,7 @@ _ADVICE: Final[Mapping[FindingKind, Advice]] = {
     _K.LOCKED_SEMI_SYNC_PRIMARY: ACKNOWLEDGING_REPLICA,
     _K.PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS: by_hand("give the surplus replicas the semi-synchronous priority 0"),
     _K.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS: (
-        Advice.of(WaitUntil("primacy can tell from the binary log position whether commits are blocked"))
+        Advice.of(WaitUntil("primacy has checked whether commits wait for a semi-sync replica"))
         | by_hand("add a semi-synchronous replica")
     ),
     _K.PRIMARY_SINGLE_REPLICA_NOT_REPLICATING: _REPLICATION,

@@ -49,7 +49,7 @@ _MEMBER_BLOCKERS: Final = {
     "STORE_STALLED": ("takes too long to write to its data store", "check its disk"),
     "STORE_FAILED": ("has a data store that has failed or is full", "check its disk"),
     "QUARANTINED": ("may have lost data, and does not vote", "replace it with a new node"),
-    "CLOCK_DRIFT": ("cannot act as leader, because a node's clock drifts", "fix the clock"),
+    "CLOCK_DRIFT": ("cannot act as leader, because the nodes' clocks drift apart", "check NTP on every node"),
     "NOT_READY": (
         ("reports that the recovery service is not working"),
         "see the log of the recovery service on that node",

@@ -281,7 +281,7 @@ class HealthMonitor:
             if cluster_id not in self.clusters:
                 advice.append(problem.manual or Advice.of(WaitUntil("primacy has probed the server's cluster")))
             elif self._state.is_failing_over(self._now()):
-                advice.append(problem.manual or Advice.of(WaitUntil("the recovery that has just begun has ended")))
+                advice.append(problem.manual or Advice.of(WaitUntil("the running recovery has finished")))
             else:
                 advice += self._app.decisions.advice_for(cluster_id, [problem], self._waits.get(cluster_id, ()))
             await asyncio.sleep(0)

@@ -406,8 +406,8 @@ def report_unusable_upstream_password(node: str, problem: str, advice: str) -> C
 def report_missing_replication_account(node: str, server: InstanceKey) -> Condition:
     return report_not_ready(
         "no-replication-account",
-        f"{server} could not connect to a new primary: "
-        f"its replication account was given only with START REPLICA USER=…, and none is configured on {node}",
+        f"after a failover, {server} would be unable to log in to the new primary: "
+        f"its channel stores no account (START REPLICA USER=…), and {node} has no replication account configured",
         "set mysql.replication_user and its password file, or store the account in the channel",
         server,
     )

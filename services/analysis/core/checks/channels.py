@@ -72,7 +72,9 @@ def _stops_waiting(channel: ReplicationChannel) -> str:
     retry_period = settings.retry_count * settings.connect_retry
     if retry_period >= SHORTEST_RETRY_PERIOD:
         return ""
-    return f"it stops after {settings.retry_count} connection attempts, {retry_period.total_seconds():g} s"
+    return (
+        f"it gives up reconnecting after {settings.retry_count} attempts ({retry_period.total_seconds():g} s in total)"
+    )
 
 
 def _no_heartbeat_read(channel: ReplicationChannel) -> str:

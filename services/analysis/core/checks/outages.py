@@ -517,7 +517,7 @@ def lagging(view: ClusterView) -> Iterator[Seen]:
         if key in reported or key not in view.instances or (view.sources[key] and not view.instances[key].replicating):
             continue
         for source, link in progress.links.items():
-            late = f"the transactions of {source} within {_span(view.context.lag)}, although it reports no problem"
+            late = f"the transactions of {source} within {_span(view.context.lag)}, although its status shows no error"
             if link.received.in_time is False:
                 yield Seen(key, f"it does not receive {late}", by_hand(f"check its disk, and the network to {source}"))
             elif link.applied.in_time is False:

@@ -166,7 +166,7 @@ def _advise_uncompared_tables(cluster: Cluster, member: Member) -> Advice:
     if not (tables := verification.find_drift_tables(cluster, member)):
         return NO_ADVICE
     check = (
-        f"compare {format_table_names(tables)} on {member.key} with the primary by other means;"
+        f"compare {format_table_names(tables)} on {member.key} with the primary yourself, because primacy could not;"
         " all other tables are equal"
     )
     again = Advice.of(_build_verify_request(cluster, member), when="these tables can be compared now")

@@ -81,7 +81,7 @@ def advise_degradation(inputs: DecisionInput) -> Advice:
         return NO_ADVICE
     if (delay := cluster.policy.degrade_after) and delay <= RECOMMENDED_DEGRADE_AFTER:
         gate = advise_opening_gate(inputs, RecoveryKind.DEGRADE, primary.key)
-        return gate or Advice.of(WaitUntil("primacy lets commits continue without a replica"))
+        return gate or Advice.of(WaitUntil("primacy falls back to asynchronous replication"))
     request = build_policy_request(inputs, degrade_after=RECOMMENDED_DEGRADE_AFTER)
     effect = "lets commits continue while no replica is in sync"
     return Advice.of(request.that(effect, gives_up="having those writes on a second server", cost=Cost.PROTECTION))

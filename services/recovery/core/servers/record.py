@@ -212,7 +212,7 @@ class Closure:
     begin_time: datetime
 
     def __str__(self) -> str:
-        return f"writes are closed by {self.owner}" + (f" ({self.reason})" if self.reason else "")
+        return f"writes are disabled by {self.owner}" + (f" ({self.reason})" if self.reason else "")
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,4 +67,4 @@ def test_guard_lets_only_the_opening_enable_writes() -> None:
         return "" if result is None else result.error
 
     assert refusal(opening) == ""
-    assert refusal(replace(opening, closes_writes=None)).startswith("writes are closed by ann (moved)")
+    assert refusal(replace(opening, closes_writes=None)).startswith("writes are disabled by ann (moved)")
