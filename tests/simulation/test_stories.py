@@ -102,7 +102,7 @@ def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing(
             fleet.checker.on_fault()
             for _ in range(40):
                 await asyncio.sleep(1)
-                assert "primacy has no recovery for it" not in status(fleet)
+                assert "primacy could not repair this" not in status(fleet)
             story = re.fullmatch(
                 r"WARNING: \S+: writes work on r\d\.dc\d, but protection is reduced\."
                 r" p\.dc1 \(site dc1\) does not respond\. When p\.dc1 is back, primacy rejoins it.*"
