@@ -125,8 +125,7 @@ class ProgressDeadline:
         self._resets_on_progress = resets_on_progress
         self._ends_s = now_s + timeout_s
         self._reached: Hashable = None
-        self._moved_s = now_s
-        self._has_stalled = False
+        self._next_stall_s = now_s + _STALLED_S
 
     def note(self, reached: Hashable, now_s: float, *, busy: bool = False) -> bool:
         """Record an observation of the applier; return whether it makes progress.
@@ -137,16 +136,20 @@ class ProgressDeadline:
         """
         advances = busy or reached != self._reached
         if advances:
-            self._reached, self._moved_s, self._has_stalled = reached, now_s, False
+            self._reached, self._next_stall_s = reached, now_s + _STALLED_S
             if self._resets_on_progress:
                 self._ends_s = now_s + self._timeout_s
         return advances
 
     def stalls(self, now_s: float) -> bool:
-        """Return whether the applier has stalled; True only once per stall."""
-        if self._has_stalled or now_s - self._moved_s < _STALLED_S:
+        """Return whether the applier has stalled; True again after each further `_STALLED_S` without progress.
+
+        One obstacle can hide the next. After a report's lock has ended, the applier of a co-primary may wait for an
+        acknowledgement from its dead partner, which still counted as connected until then.
+        """
+        if now_s < self._next_stall_s:
             return False
-        self._has_stalled = True
+        self._next_stall_s = now_s + _STALLED_S
         return True
 
     def left_s(self, now_s: float) -> float:

@@ -40,13 +40,13 @@ def test_progress_does_not_last_for_ever_where_another_replica_can_be_promoted()
     assert progress_deadline.over == "not within 15 s, and another replica can be promoted"
 
 
-def test_applier_that_gets_on_no_more_is_told_once() -> None:
+def test_stalled_applier_is_reported_once_a_second() -> None:
     progress_deadline = ProgressDeadline(10, 0, resets_on_progress=True)
     told = []
-    for now, reached in ((0.5, "1-5"), (1.4, "1-6"), (2.3, "1-6"), (2.5, "1-6"), (9.0, "1-6")):
+    for now, reached in ((0.5, "1-5"), (1.4, "1-6"), (2.3, "1-6"), (2.5, "1-6"), (3.0, "1-6"), (3.6, "1-6")):
         progress_deadline.note(reached, now)
         told.append(progress_deadline.stalls(now))
-    assert told == [False, False, False, True, False]
+    assert told == [False, False, False, True, False, True]
 
 
 def test_successor_of_a_dead_primary_is_waited_for_as_long_as_it_gets_on() -> None:
