@@ -95,9 +95,11 @@ lab: setup ## Get the versions of MySQL and MariaDB that tests run on (kept in .
 default-lab: setup
 	@$(PYTHON) -m lab install --default
 
-docs: setup ## Generate the reference pages: settings, commands, API; wrap the prose of the others
+WRITTEN_PAGES = $$($(PYTHON) -m docs.reference.pages)
+
+docs: setup ## Generate the reference pages: settings, commands, API; format the others
 	@$(PYTHON) -m docs.reference.generate
-	@$(PYTHON) -m docs.reference.wrap
+	@$(BIN)/mdformat $(WRITTEN_PAGES)
 
 site: $(UV) ## Build the documentation site into build/site; a broken link or anchor fails
 	@echo "==> mkdocs"; NO_MKDOCS_2_WARNING=1 $(UV) run --quiet --locked --isolated --only-group site mkdocs build
@@ -106,12 +108,13 @@ format: setup ## Format the code
 	@$(BIN)/ruff format .
 	@$(BIN)/ruff check --fix .
 
-lint: setup breaking ## ruff, mypy --strict, import-linter, deptry, buf
+lint: setup breaking ## ruff, mypy --strict, import-linter, deptry, buf, mdformat
 	@echo "==> ruff"; $(BIN)/ruff format --check . && $(BIN)/ruff check .
 	@echo "==> mypy"; $(BIN)/mypy
 	@echo "==> import-linter"; $(BIN)/lint-imports --config .importlinter.toml
 	@echo "==> deptry"; $(BIN)/deptry services
 	@echo "==> buf lint"; cd protos && ../$(BIN)/buf lint
+	@echo "==> mdformat"; $(BIN)/mdformat --check $(WRITTEN_PAGES) || { echo "run: make docs" >&2; exit 1; }
 
 API_LINTER := .cache/api-linter-$(API_LINTER_VERSION)/api-linter
 INTERNAL_PROTOS := %/raft.proto %/lease.proto %/journal.proto %/state.proto %/verdict.proto %/node_report.proto %/agent.proto
@@ -210,8 +213,8 @@ benchmarks: setup default-lab ## Measure on an idle machine, as root, and write 
 	@TMPDIR=$(SCRATCH) RUNS=$(RUNS) $(PYTHON) -m benchmarks.publish
 	@$(MAKE) --silent charts
 
-charts: $(UV) ## Draw the charts of the benchmarks page into docs/pictures
-	@$(UV) run --quiet --no-project --isolated --with matplotlib==$(MATPLOTLIB_VERSION) python -m docs.pictures.charts
+charts: setup ## Draw the charts of the benchmarks page into docs/pictures
+	@$(UV) run --quiet --no-sync --with matplotlib==$(MATPLOTLIB_VERSION) python -m docs.pictures.charts
 
 diagrams: ## Draw docs/pictures/*.d2 as SVG; needs D2 (https://d2lang.com)
 	@for source in docs/pictures/*.d2; do d2 --pad 16 --scale 0.8 $$source && chmod 644 $${source%.d2}.svg || exit; done

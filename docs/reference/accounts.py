@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-from docs.reference.wrap import WRITTEN_PAGES
+from docs.reference.pages import WRITTEN_PAGES
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task, grant_statements, required_privileges
 

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import statistics
+import tomllib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from docs.reference.wrap import GENERATED_MARK, wrapped
+import mdformat
+
+from docs.reference.pages import GENERATED_MARK, ROOT
 
 PAGE: Final = Path(__file__).parents[1] / "concepts/benchmarks.md"
 RESULTS: Final = Path(__file__).parents[2] / "benchmarks/results.jsonl"
@@ -113,7 +116,8 @@ def benchmarks_page() -> str:
         "Each prints one JSON object per metric. Its module in `benchmarks/` describes its variables.",
         _table(("`make bench NAME=…`", "measures"), ((f"`{name}`", subject) for name, subject in _FURTHER.items())),
     )
-    return GENERATED_MARK + wrapped("\n\n".join(blocks) + "\n")
+    options = tomllib.loads((ROOT / ".mdformat.toml").read_text(encoding="utf-8"))
+    return GENERATED_MARK + mdformat.text("\n\n".join(blocks), options=options, extensions=options["extensions"])
 
 
 def _introduction(machine: Line) -> Iterable[str]:

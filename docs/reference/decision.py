@@ -34,7 +34,7 @@ def with_current_decision(page: str) -> str:
 
 
 def _table(rules: Iterable[Rule[Any]]) -> Iterator[str]:
-    yield "\n| case | what happens |\n|---|---|"
+    yield "\n| case | what happens |\n| -- | -- |"
     for rule in rules:
         unless = f" *Unless: {'; '.join(map(_name, rule.after))}.*" if rule.after else ""
         yield f"| {_name(rule.row)} | {rule.sentence}{unless} |"

@@ -16,7 +16,7 @@ from docs.reference.accounts import GRANTING_FILES, accounts_page, with_current_
 from docs.reference.benchmarks import benchmarks_page
 from docs.reference.decision import ROLES_PAGE, with_current_decision
 from docs.reference.json_shapes import json_page
-from docs.reference.wrap import GENERATED_MARK
+from docs.reference.pages import GENERATED_MARK
 from services.ctl.app import load_commands, overview
 from services.ctl.configuration import KINDS, SETTINGS, default_of
 from services.ctl.failure import EXIT_CODES
@@ -47,7 +47,7 @@ def settings_page() -> str:
     for table, rows in tables.items():
         lines += [f"\n## {table or 'The node'}\n", "| key | default | meaning | variable |\n|---|---|---|---|"]
         lines += rows.values()
-    return "\n".join(lines) + "\n"
+    return GENERATED_MARK + "\n".join(lines) + "\n"
 
 
 def _attribute_docs(kind: type) -> dict[str, str]:

@@ -9,7 +9,7 @@ from typing import Any, Final, NotRequired, Required, get_args, get_origin, get_
 
 from google.protobuf.message import Message
 
-from docs.reference.wrap import GENERATED_MARK
+from docs.reference.pages import GENERATED_MARK
 from services.ctl.app import load_commands
 from services.ctl.session import json_shape
 

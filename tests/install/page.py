@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 REPOSITORY: Final = Path(__file__).parents[2]
-_BLOCK: Final = re.compile(r"^<!-- (run|check) on: (.+?) -->\n```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
+_BLOCK: Final = re.compile(r"^<!-- (run|check) on: (.+?) -->\n+```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)

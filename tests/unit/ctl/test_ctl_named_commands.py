@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import typer
 
-from docs.reference.wrap import PAGES
+from docs.reference.pages import PAGES
 from services.ctl.app import app
 
 ROOT = Path(__file__).parents[3]

@@ -8,24 +8,17 @@ from pathlib import Path
 import pytest
 import yaml
 
-from docs.reference import wrap
 from docs.reference.accounts import GRANTING_FILES, with_current_grants
 from docs.reference.decision import ROLES_PAGE, with_current_decision
 from docs.reference.generate import HERE, PAGES
+from docs.reference.pages import ROOT, WRITTEN_PAGES
 
-ROOT = HERE.parents[1]
-WRITTEN = [ROOT / "README.md", *wrap.WRITTEN_PAGES]
+WRITTEN = [ROOT / "README.md", *WRITTEN_PAGES]
 
 
 @pytest.mark.parametrize("name", PAGES)
 def test_page_is_what_the_code_says(name: str) -> None:
     assert (HERE / name).read_text(encoding="utf-8") == PAGES[name](), "run `make docs`"
-
-
-@pytest.mark.parametrize("page", wrap.PAGES, ids=lambda page: page.name)
-def test_prose_is_wrapped(page: Path) -> None:
-    text = page.read_text(encoding="utf-8")
-    assert wrap.wrapped(text) == text, "run `make docs`"
 
 
 def test_every_file_grants_the_privileges_that_preflight_checks() -> None:
@@ -39,16 +32,6 @@ def test_page_about_roles_has_the_tables_of_the_decision() -> None:
     page = ROLES_PAGE.read_text(encoding="utf-8")
     assert with_current_decision(page) == page, "run `make docs`"
     assert page.index("| dead primary |") < page.index("| reinstalled primary |")
-
-
-def test_wrapping_keeps_lists_code_and_tables() -> None:
-    code = "```\n" + "x" * 130 + " y\n```"
-    table = "| a |\n|---|\n| " + "b " * 70 + "|"
-    item = "- " + "word " * 30 + "`primacy status --full`"
-    shown = wrap.wrapped(f"{code}\n\n{table}\n{item}\n- next")
-    assert shown.startswith(f"{code}\n\n{table}\n- word")
-    assert shown.endswith(" `primacy status --full`\n- next")
-    assert shown.count("\n  word ") == 1, "the item continues on one more line"
 
 
 def anchors_of(page: Path) -> set[str]:
