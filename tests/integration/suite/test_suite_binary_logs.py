@@ -160,6 +160,8 @@ async def shop_of(lab: Lab, directory: Path, flavor: Flavor, policy: str, *, age
         except Exception as error:
             disks = [(server.endpoint, free_mb(server)) for server in fleet]
             error.add_note(f"free MiB: {disks}\n{await shop.history()}")
+            for ended in (server for server in fleet if not server.running):
+                error.add_note(f"{ended.name} has ended:\n{ended.error_log.read_text(errors='replace')[-6000:]}")
             raise
 
 
