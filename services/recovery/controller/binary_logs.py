@@ -24,9 +24,11 @@ from services.recovery.core.model.operations import PurgeBinaryLogs
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.safety.binary_logs import (
     LOW_PERCENT,
+    REACTION_S,
     choose_purge,
     compute_excess_bytes,
     count_old_logs,
+    estimate_growth,
     find_needs,
     sum_sizes,
 )
@@ -44,8 +46,6 @@ _TICK_S: Final = 0.5
 _MIN_PAUSE_S, _LOW_PAUSE_S, _IDLE_PAUSE_S = 1.0, 15.0, 60.0
 _MAX_RETRY_S: Final = 300.0
 """A failed purge takes a place in the history, and a listing that hangs on a full disk takes a connection."""
-_REACTION_S: Final = 10.0
-"""The longest usual time from a write to the end of the purge that it causes, with the purges of the other members."""
 _MAX_LISTINGS: Final = 4
 
 
@@ -67,14 +67,12 @@ class _Watch:
     listings: deque[tuple[float, Sequence[LogFile]]] = field(default_factory=deque)
 
     def note_listing(self, logs: Sequence[LogFile]) -> int:
-        """Remember a listing, and return how many bytes were logged in the last `_REACTION_S`."""
+        """Remember a listing, and return how many bytes were logged in the last `REACTION_S`."""
         now_s = monotonic_s()
         self.listings.append((now_s, logs))
-        while len(self.listings) > 2 and self.listings[1][0] <= now_s - _REACTION_S:
+        while len(self.listings) > 2 and self.listings[1][0] <= now_s - REACTION_S:
             self.listings.popleft()
-        since_s, earlier = self.listings[0]
-        sizes = {file.name: file.size_bytes for _, listed in self.listings for file in listed}
-        return int(max(sum(sizes.values()) - sum_sizes(earlier), 0) * _REACTION_S / max(now_s - since_s, _REACTION_S))
+        return estimate_growth(self.listings)
 
     def back_off(self) -> None:
         self.retry_s = min(2 * self.retry_s, _MAX_RETRY_S)

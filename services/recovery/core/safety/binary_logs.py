@@ -41,6 +41,8 @@ LOW_PERCENT: Final = 20
 _TARGET_PERCENT: Final = 30
 NEARLY_FULL_PERCENT: Final = 5
 """With less free space, the policy gives up the members that do not replicate."""
+REACTION_S: Final = 10.0
+"""The longest usual time from a write to the end of the purge that it causes, with the purges of the other members."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,6 +268,19 @@ def _describe_need(cluster: Cluster, server: Instance) -> str:
     return f"lags in the standby {standby}" if standby else "has not applied them yet"
 
 
+def estimate_growth(listings: Sequence[tuple[float, Sequence[LogFile]]]) -> int:
+    """Return how many bytes were logged in the `REACTION_S` before the last listing; each comes with its time.
+
+    An idle server is listed rarely, so an average since the oldest listing alone would hide the start of a batch job.
+    """
+    end_s, growth_bytes, sizes = listings[-1][0], 0, dict[str, int]()
+    for since_s, logs in reversed(listings):
+        sizes = {log.name: log.size_bytes for log in logs} | sizes
+        logged_bytes = sum(sizes.values()) - sum_sizes(logs)
+        growth_bytes = max(growth_bytes, int(logged_bytes * REACTION_S / max(end_s - since_s, REACTION_S)))
+    return growth_bytes
+
+
 def compute_excess_bytes(policy: Policy, logs: Sequence[LogFile], disk: LogDisk | None) -> int:
     """Return how many bytes of binary logs the policy should purge; 0 if none.
 
@@ -296,7 +311,8 @@ def choose_purge(policy: Policy, logs: Sequence[LogFile], needs: Sequence[Need],
     """Return the purge that the policy calls for now.
 
     If data fills the disk, a purge would lose the logs and gain little. So a purge for disk space must add a quarter to
-    the free space, and a purge that gives up a member must double the free space.
+    the free space, and a purge that gives up a member must double the space that is left after the expected growth. The
+    present free space would be the wrong measure: half of it may be used up before the next purge can take effect.
 
     A purge for `max_log_size` must free at least an eighth of that limit.
     """
@@ -307,10 +323,10 @@ def choose_purge(policy: Policy, logs: Sequence[LogFile], needs: Sequence[Need],
     wanted_count = min(bisect_left(cumulative_sizes, compute_excess_bytes(policy, logs, disk)), count_old_logs(logs))
     safe_count = min([wanted_count, *(need.count for need in needs)])
     if disk is not None:
-        free_bytes = disk.free_bytes + cumulative_sizes[safe_count]
+        left_bytes = max(disk.free_bytes + cumulative_sizes[safe_count] - disk.growth_bytes, 0)
         forced_count = min([wanted_count, *(need.count for need in needs if not need.may_give_up)])
-        is_nearly_full = free_bytes - disk.growth_bytes < disk.share(NEARLY_FULL_PERCENT)
-        if is_nearly_full and cumulative_sizes[forced_count] - cumulative_sizes[safe_count] > free_bytes:
+        is_nearly_full = left_bytes < disk.share(NEARLY_FULL_PERCENT)
+        if is_nearly_full and cumulative_sizes[forced_count] - cumulative_sizes[safe_count] > left_bytes:
             return Purge(forced_count, tuple(need.server for need in needs if need.count < forced_count))
         if _compute_disk_excess(disk) and cumulative_sizes[safe_count] >= disk.free_bytes // 4:
             return Purge(safe_count)

@@ -14,6 +14,7 @@ from services.recovery.core.model.operations import PurgeBinaryLogs
 from services.recovery.core.procedures.batches import count_batch_files
 from services.recovery.core.procedures.changes.context import ChangeContext, ServerDetails
 from services.recovery.core.procedures.changes.procedure import plan_change
+from services.recovery.core.safety.binary_logs import estimate_growth
 from services.recovery.core.servers.record import ClusterRecord
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import BinlogPosition, ThreadState
@@ -130,6 +131,23 @@ BY_POLICY = {
     "an absent replica": (planned(P, down_at(15), **disk(5)), NOTHING, False),
     "nearly full": (planned(P, down_at(15), **disk(4)), "log.7", True),
     "about to be nearly full": (planned(P, down_at(15), **disk(9, growth_bytes=GIB)), "log.7", True),
+    "a safe purge that the growth uses up": (
+        planned(P, down_at(25), logs=LOGS[:4], **disk(10, growth_bytes=5 * GIB // 2)),
+        "log.4",
+        True,
+    ),
+    "growth beyond the free space": (
+        planned(P, down_at(15), logs=LOGS[:2], **disk(10, growth_bytes=3 * GIB)),
+        "log.2",
+        True,
+    ),
+    "slow growth on a disk full of data": (
+        planned(P, down_at(15), logs=SMALL, **disk(2, growth_bytes=GIB // 100)),
+        NOTHING,
+        False,
+    ),
+    "growth that leaves enough": (planned(P, down_at(15), **disk(15, growth_bytes=GIB)), NOTHING, False),
+    "growth and a replica that only lags": (planned(P, at(15), **disk(10, growth_bytes=3 * GIB)), NOTHING, False),
     "a safe purge is enough for now": (planned(P, down_at(25), **disk(4)), "log.2", False),
     "a copy on a low disk": (planned(P, at(100), copy=RunningCopy(key("b")), **disk(10)), NOTHING, False),
     "a copy on a nearly full one": (planned(P, at(100), copy=RunningCopy(key("b")), **disk(4)), "log.7", True),
@@ -149,6 +167,22 @@ BY_POLICY = {
 @pytest.mark.parametrize(("plan", "expected", "gives_up"), BY_POLICY.values(), ids=BY_POLICY)
 def test_policy_purges_what_helps(plan: ChangePlan, expected: object, gives_up: bool) -> None:
     assert (kept_from(plan), plan.given_up) == (expected, (key("b"),) * gives_up)
+
+
+GROWTH = {
+    "the first listing": ([(0, LOGS)], 0),
+    "a slow and steady rate": ([(0, LOGS[:1]), (60, LOGS[:7])], GIB),
+    "a batch job after an idle minute": ([(0, LOGS[:1]), (60, LOGS[:2]), (68, LOGS[:8])], 6 * GIB),
+    "a purge in between": ([(0, LOGS[:4]), (4, LOGS[:6]), (8, LOGS[5:8])], 4 * GIB),
+    "the current file grows": ([(0, SMALL[:1]), (5, LOGS[:1])], GIB - GIB // 100),
+}
+
+
+@pytest.mark.parametrize(("listings", "expected"), GROWTH.values(), ids=GROWTH)
+def test_growth_is_what_the_last_seconds_have_logged(
+    listings: list[tuple[float, tuple[LogFile, ...]]], expected: int
+) -> None:
+    assert estimate_growth(listings) == expected
 
 
 def test_own_writes_do_not_advance_a_mariadb_member() -> None:
