@@ -22,6 +22,7 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.model.binary_logs import LogDisk, LogFile, RunningCopy
 from services.recovery.core.servers.positions import (
+    find_gtids_from_other_sources,
     get_executed,
     intersect,
     intersect_if_known,
@@ -29,7 +30,7 @@ from services.recovery.core.servers.positions import (
     try_parse_gtids,
     union,
 )
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -140,6 +141,7 @@ def _find_needs_of_discovered(
     first unapplied GTID on. A server that these files cannot help has no need.
     """
     members = {member.key: member for member in cluster.members if member.record.server_uuid != server.server_uuid}
+    foreign_gtids = _find_foreign_gtids(cluster, server)
     for unread in (member for member in members.values() if member.instance is None):
         yield Need(unread.key, 0, "has an unknown position", _may_give_up(unread))
     for other in cluster.snapshot.instances.values():
@@ -159,9 +161,28 @@ def _find_needs_of_discovered(
         elif _is_stranded(cluster, other, member, gtids_before_files[0] if gtids_before_files else None):
             continue
         else:
-            count = _count_by_gtid(_get_applied_gtids(other, member), gtids_before_files)
+            unneeded = _get_applied_gtids(other, member)
+            if channel is None and type(unneeded) is type(foreign_gtids) and unneeded is not None and foreign_gtids:
+                unneeded = union(unneeded, foreign_gtids)
+            count = _count_by_gtid(unneeded, gtids_before_files)
         may_give_up = not _is_working(other) if member is None else _may_give_up(member)
         yield Need(other.key, count, _describe_need(cluster, other), may_give_up)
+
+
+def _find_foreign_gtids(cluster: Cluster, server: Instance) -> GtidSet | None:
+    """Return what a replica of several clusters has from the others; None if that is unknown, or it has one source.
+
+    The members of this cluster never get these transactions, so waiting for them would keep the logs for ever. The
+    replica's own transactions are not included: they are errant, and their logs are kept.
+    """
+    primary = cluster.primary.instance if cluster.primary is not None else None
+    source = next((member.key for member in cluster.members if member.key in server.sources), None)
+    if len(server.channels) < 2 or primary is None or source is None or primary.key == server.key:
+        return None
+    gtids = find_gtids_from_other_sources(server, source, [get_executed(primary)])
+    if isinstance(gtids, MysqlGtidSet):
+        return subtract(gtids, gtids.only_uuids([server.server_uuid]))
+    return gtids.without_servers([server.server_id]) if isinstance(gtids, MariadbGtidSet) else None
 
 
 def _is_working(server: Instance) -> bool:

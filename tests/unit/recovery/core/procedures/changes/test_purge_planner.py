@@ -31,6 +31,7 @@ from tests.support.recovery.topologies import (
     primary,
     record_of,
     replica,
+    uuid,
     with_facts,
 )
 
@@ -183,6 +184,27 @@ def test_growth_is_what_the_last_seconds_have_logged(
     listings: list[tuple[float, tuple[LogFile, ...]]], expected: int
 ) -> None:
     assert estimate_growth(listings) == expected
+
+
+@pytest.mark.parametrize(
+    ("writer", "expected"), [(uuid(77), "log.4"), (A.server_uuid, NEEDED)], ids=["other", "errant"]
+)
+def test_members_need_nothing_that_a_replica_has_from_another_cluster(writer: str, expected: object) -> None:
+    extra = f"{writer}:1"
+    other_channel = replace(A.channels[0], name="crm", source=key("crm"), received_gtid_set="")
+    reports = replace(A, channels=(*A.channels, other_channel), executed_gtid_set=f"{A.executed_gtid_set},{extra}")
+    logs = (LOGS[0], *(replace(log, earlier_gtids=f"{log.earlier_gtids},{extra}") for log in LOGS[1:]))
+
+    assert kept_from(planned(P, reports, down_at(45), of="a", logs=logs)) == expected
+
+
+def test_mariadb_members_need_no_domain_of_another_cluster() -> None:
+    member = mariadb_replica("a")
+    other_channel = replace(member.channels[0], name="crm", source=key("crm"))
+    reports = replace(member, channels=(*member.channels, other_channel), executed_gtid_set="0-1-100,1-9-5")
+    logs = (LogFile("log.1", GIB, ""), LogFile("log.2", GIB, "0-1-20,1-9-5"))
+
+    assert kept_from(planned(mariadb_primary(reading=READ), reports, of="a", logs=logs)) == "log.2"
 
 
 def test_own_writes_do_not_advance_a_mariadb_member() -> None:
