@@ -158,8 +158,10 @@ class World(Sites):
         return [node for node in self.nodes if node is not self.witness]
 
     def server(self, endpoint: str) -> Server:
-        """Return the server with this name or present address."""
+        """Return the server that has this name, address, alias or virtual IP now."""
         host = endpoint.rpartition(":")[0].strip("[]").removesuffix(f".{DOMAIN}")
+        if host in (ALIAS, self._virtual_ip):
+            host = self.name_server.hosts[ALIAS].name
         return {key: server for server in self.servers for key in (server.host.name, server.host.address)}[host]
 
     def point_alias(self, server: Server) -> None:
