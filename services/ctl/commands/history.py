@@ -216,7 +216,7 @@ async def history(
     --recoveries, --calls, --blocked and --findings choose the kinds of entries; so does a filter that only one kind
     has. The group keeps the last 1000 recoveries that have ended, and also the last 1000 purges of binary logs. The
     audit log has every call that needs the role operator or admin, except probes, even a refused one, for the time in
-    the setting audit.keep; `says` marks a name in the request that is not the caller's.
+    the setting audit.keep; `claims to be` marks a name in the request that is not the caller's.
 
     With an id and --watch, the command ends with the recovery: exit code 0 if it succeeded, 5 if there were losses, 1
     if it failed. Exit code 4 if one kind of entries could not be read.

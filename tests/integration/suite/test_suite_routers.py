@@ -80,7 +80,7 @@ async def test_haproxy_with_a_revoked_token_prevents_planned_promotions_until_it
 
             for command in ("switchover shop", "switchover shop --plan", "drain {p}", "roll shop -- false"):
                 output = await _output(operator, command, code=1)
-                assert f"{_REFUSED}: the credential of the router" in output, output
+                assert f"{_REFUSED}: primacy refuses the credential of the router" in output, output
             assert not await is_read_only(fleet["p"])
 
             assert "a router has not switched" in await _output(operator, "switchover shop --force", code=5)

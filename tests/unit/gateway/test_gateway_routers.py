@@ -257,5 +257,5 @@ def test_each_router_is_listed_once_with_its_main_problem() -> None:
     assert [(router.name, router.kind, router.site, router.problem) for router in list_routers(reports, {})] == [
         ("sql1", "ProxySQL", "", f"the router sql1 cannot reach {DB1}"),
         ("web1", "HAProxy", "fra", ""),
-        ("web2", "HAProxy", "", "the credential of the router web2 is refused"),
+        ("web2", "HAProxy", "", "primacy refuses the credential of the router web2"),
     ]

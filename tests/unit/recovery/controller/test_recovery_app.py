@@ -111,7 +111,7 @@ async def test_error_in_a_plan_blocks_that_recovery_and_ends_nothing_else() -> N
 
 
 async def test_error_in_a_survey_ends_no_recovery() -> None:
-    with patch("services.recovery.controller.loop.why_unpublished", side_effect=ValueError("nonsense")):
+    with patch("services.recovery.controller.loop.count_unpublished_by_reason", side_effect=ValueError("nonsense")):
         async with running(Node(dead_primary())) as node:
             await quiet(node)
             node.find()

@@ -217,7 +217,7 @@ async def test_nothing_is_copied_after_a_failed_export() -> None:
     async with beside_fenced_primary(Policy()) as node:
         node.executor.broken = {StepKind.EXPORT}
         await node.app.requests.start_rebuild(P, "", "", "ada")
-        assert (await node.closed()).error.startswith("export at p:3306")
+        assert (await node.closed()).error.startswith("the step export failed on p:3306")
         assert StepKind.COPY not in node.executor.commands
 
 
