@@ -136,7 +136,8 @@ def test_second_failover_names_its_hold_and_the_one_command_that_ends_it() -> No
         await fail(fleet, second, 10)
         assert re.match(
             rf"CRITICAL: \S+: writes FAIL for 1\d s\. The primary {second.host} \(site dc\d\) is down\."
-            r" p\.dc1 \(site dc1\) is down\. Automatic failover is on hold for 60 more minutes.* To do: .* Earlier: ",
+            r" p\.dc1 \(site dc1\) is down\. The failover cooldown blocks another automatic failover"
+            r" for 60 more minutes.* To do: .* Earlier: ",
             status(fleet),
         )
         screens = await other_screens(fleet)

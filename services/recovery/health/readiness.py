@@ -55,7 +55,7 @@ _MAX_EVENTS: Final = 20
 RECOVERY_BLOCKED: Final = "recovery-blocked"
 _NO_DRY_RUN: Final = report_not_ready(
     "not-rehearsed",
-    "failover readiness has not been checked since the cluster or its policy changed",
+    "primacy is checking failover readiness again, because the cluster or its policy has changed",
     Advice.of(WaitUntil("primacy has checked failover readiness again")),
     unknown=True,
 )
@@ -295,7 +295,8 @@ def find_rebuild_hook_problems(check_failure: str) -> Iterator[Condition]:
 
 def find_fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> Iterator[Condition]:
     if policy.fence_required and nodes_without_hook:
-        evidence = f"the policy requires fencing, but no fencing hook is configured on {', '.join(nodes_without_hook)}"
+        nodes = f"{'node' if len(nodes_without_hook) == 1 else 'nodes'} {', '.join(nodes_without_hook)}"
+        evidence = f"the policy requires fencing, but no fencing hook is configured on {nodes}"
         yield report_not_ready(
             "no-fencing-hook", evidence, "configure [[hooks.fence]] on every node, or stop requiring fencing"
         )

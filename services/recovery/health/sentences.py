@@ -61,7 +61,7 @@ class Sentence(enum.Enum):
     )
     HOW_TO_OPEN = "`primacy server read-only {primary} off` allows writes again."
     DURABILITY_LOWERED = "The durability was lowered from strict for a failover, and has not been raised again."
-    ACCEPTED = "A problem on {server} raises no alarm ({how})."
+    ACCEPTED = "{server} has a problem, but it raises no alarm ({how})."
     ACCEPTED_WEAKNESS = "{evidence} ({how})."
     NO_FAILOVER = "There is no automatic failover ({how})."
     FURTHER_PROBLEMS = "`primacy status --full` lists {count} more."
@@ -74,6 +74,7 @@ class Sentence(enum.Enum):
     # Earlier. These follow that word, and end with a `LossPhrase`.
     PROMOTED = "{verb} {when}, {former} -> {successor}, {loss}."
     PROMOTED_WITH_OUTAGE = "{verb} {when}, {former} -> {successor}, {span} without writes, {loss}."
+    UNEXPECTED_LOSS = "{loss} (`primacy history {recovery}` shows why)"
 
     def __call__(self, **values: object) -> str:
         """Return the sentence. Evidence begins with a capital, unless its first word is a name or an address."""

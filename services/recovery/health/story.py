@@ -704,13 +704,16 @@ def _add_earlier(story: pb.Story, facts: ClusterFacts) -> None:
         return
     phrase, former = _phrase_loss(promotion, facts), facts.format_name(promotion.failed)
     story.nothing_lost = phrase is LossPhrase.NOTHING
+    loss = phrase.value.format(former=former, count=_get_loss(promotion, facts).transaction_count)
+    if phrase is LossPhrase.POSSIBLE and promotion.kind is RecoveryKind.SWITCHOVER:  # It normally loses nothing.
+        loss = Sentence.UNEXPECTED_LOSS(loss=loss, recovery=promotion.recovery_id)
     story.earlier = (Sentence.PROMOTED if promotion.outage is None else Sentence.PROMOTED_WITH_OUTAGE)(
         verb="switched over" if promotion.kind is RecoveryKind.SWITCHOVER else "failed over",
         when=format_age(age),
         former=former,
         successor=facts.format_name(promotion.successor),
         span=format_span(promotion.outage or timedelta(), with_tenths=True),
-        loss=phrase.value.format(former=former, count=_get_loss(promotion, facts).transaction_count),
+        loss=loss,
     )
 
 

@@ -32,9 +32,10 @@ _REMEDIES: Final = {
     (1021, 1114): "free disk space on {replica}",
     (1205, 1213): "end the session on {replica} that locks the rows",
     (1418, 1419): "set log_bin_trust_function_creators = ON on {replica}",
-    (
-        GTID_OUT_OF_ORDER,
-    ): "undo the direct write on {replica}, and switch its gtid_strict_mode off until it has caught up",
+    (GTID_OUT_OF_ORDER,): (
+        "find and undo any write made directly on {replica} (the usual cause of error 1950),"
+        " and switch its gtid_strict_mode off until it has caught up"
+    ),
     tuple(BINLOG_UNAVAILABLE): (
         "correct the cause that the error names: restore the binary logs that {replica} needs on {source},"
         " or stop a copy of {replica} that replicates with its server ID or UUID"

@@ -122,8 +122,10 @@ def handling_of(drifts: Iterable[Drift]) -> Handling:
 
 def drift_text(drifts: Iterable[Drift], subject: object = "it") -> str:
     """Return drift as a clause about a server; empty = there is none."""
-    causes = ", and ".join(drift.cause.value for drift in drifts)
-    return causes and f"{subject} has data drift, because {causes}"
+    causes = [drift.cause.value for drift in drifts]
+    if len(causes) > 1:
+        return f"{subject} has data drift, so its rows may differ from those of other servers ({'; '.join(causes)})"
+    return f"{subject} has data drift, because {causes[0]}" if causes else ""
 
 
 def why_loss_hidden(drifts: Iterable[Drift], successor: object) -> str:

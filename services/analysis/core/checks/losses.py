@@ -175,8 +175,10 @@ def set_back_primaries(view: ClusterView) -> Iterator[Seen]:
         text = "its binary log position went backwards, for example through a restore"
         text += f" (it lost {_shown(setback.gtid_set)})" if setback.gtid_set else ""
         may_differ = setback.reused or not setback.gtid_set
-        text += ", so its replicas may have different data" if may_differ else ""
-        compare = by_hand("do not just start replication: compare the data, and back up the servers that differ")
+        text += ", so its rows may differ from those of other servers" if may_differ else ""
+        compare = by_hand(
+            "compare the servers' rows before you restart any replication, and back up each server that differs"
+        )
         yield Seen(server.key, text, compare if may_differ else NO_ADVICE, setback.gtid_set)
 
 

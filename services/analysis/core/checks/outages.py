@@ -156,7 +156,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
             return _without_majority(instance, instance.group)
     replaceable = any(instance.reading.last_check_valid for instance in view.in_order() if instance.key != first.key)
     if not first.reading.last_check_valid:
-        others = "" if replaceable else ", nor does any other server of the cluster"
+        others = "" if replaceable else ", and no other server of the cluster can be read"
         return _answer(first, str(first.key)) + others, Advice.of(StartServer.of(first))
     if _lacks_acknowledgers(first, view):
         return (

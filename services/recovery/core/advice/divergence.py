@@ -154,7 +154,10 @@ def advise_verification(cluster: Cluster, member: Member) -> Advice:
         if not all(result.keys and verification.lists_all_keys(result) for result in different):
             return NO_ADVICE
         tables = ", ".join(result.table for result in different)
-        repair = f"save the differing rows of {tables} on {member.key}, and overwrite them ({_HOW_TO_REPAIR})"
+        repair = (
+            f"save the differing rows of {tables} on {member.key},"
+            f" and overwrite them with the primary's rows ({_HOW_TO_REPAIR})"
+        )
         return Advice.of(ByHand(repair, cost=Cost.TIME), _build_verify_request(cluster, member))
     if last is None or last.problem or last.drift != member.record.drift or (last.tables and not last.results):
         return Advice.of(_build_verify_request(cluster, member))

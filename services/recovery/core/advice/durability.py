@@ -95,7 +95,9 @@ def advise_unattainable_durability(situation: Situation) -> Advice:
     if primary.group is not None:
         return by_hand("remove the durability setting from the cluster's policy")
     if primary.co_primary:
-        return by_hand(f"make the co-primary of {primary.key} an ordinary replica")
+        return by_hand(
+            f"make the co-primary of {primary.key} an ordinary replica (the two now replicate from each other)"
+        )
     if any(replica.replicating and uses_file_position(replica, primary.key) for replica in situation.direct_replicas):
         return Advice.of(advised.enable_gtid(str(primary.key)))
     if situation.policy.durability is Durability.STRICT_CROSS_SITE:

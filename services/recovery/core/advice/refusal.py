@@ -65,7 +65,8 @@ def explain_refusal(inputs: DecisionInput, action: Action, plan: Plan) -> Closed
     reason = why_refused(plan)
     if action.row is Row.FAILOVER_BY_SQL and action.target is not None:
         advice = split_brain.advise_refused_adoption(inputs, action.target)
-        return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot become the primary ({reason})", advice)
+        reason = f"{action.target} cannot become the primary automatically ({reason})"
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, advice)
     if advice := _advise_promoting_stopped_replica(inputs, action, plan):
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
     if _why_loss_refused(plan):

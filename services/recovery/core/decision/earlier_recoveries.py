@@ -44,7 +44,7 @@ def check_cooldown(finding: Finding, context: GateContext) -> Closed | None:
             recovery.starts_cooldown
             and (recovery.cluster_id == finding.cluster_id or recovery.successor == finding.instance)
         ),
-        "automatic failover is on hold for {remaining}, because one has just happened",
+        "the failover cooldown blocks another automatic failover for {remaining}",
     )
 
 
@@ -67,7 +67,7 @@ def check_repetition(finding: Finding, context: GateContext) -> Closed | None:
             and recovery.failed == finding.instance
             and recovery.kind is kind
         ),
-        "its recovery is on hold for {remaining}, because the same one has just run",
+        "a cooldown blocks its recovery for {remaining}, because the same recovery has just run",
     )
 
 

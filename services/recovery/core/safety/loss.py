@@ -398,8 +398,9 @@ def _bound_by_fence_or_semi_sync(
     # If the unread replicas alone could have completed a commit, no read replica needs to have it.
     if unread_count >= wait_count:
         replicas = "a semi-sync replica" if unread_count == 1 else f"{unread_count} semi-sync replicas"
-        verb = "is" if unread_count == 1 else "are"
-        return no_bound, f"{replicas} that may have the last commits {verb} down, just restarted or unknown"
+        be, have = ("is", "has") if unread_count == 1 else ("are", "have")
+        state = f"{be} unreachable, {have} just restarted, or {be} unknown to primacy"
+        return no_bound, f"the last commits may be only on {replicas} that {state}"
     if _may_have_acknowledged_in_shutdown(primary, read_replicas):
         return no_bound, _SHUTDOWN
     received_gtids = union_all(
