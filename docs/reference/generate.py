@@ -93,7 +93,9 @@ def _command(command: Any, path: str) -> Iterator[str]:
         yield "| | |\n|---|---|"
         for each in (*arguments, *options):
             name = _word(each) if each in arguments else ", ".join((*each.opts, *each.secondary_opts))
-            yield f"| `{name}` | {_cell(each.help or '')} |"
+            # GitHub ends a cell at a bar within code, and the site would show a backslash before it.
+            code = "\\|".join(f"`{choice}`" for choice in name.split("|"))
+            yield f"| {code} | {_cell(each.help or '')} |"
         yield ""
 
 

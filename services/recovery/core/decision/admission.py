@@ -78,7 +78,11 @@ def _leads_members(server: Instance, cluster: Cluster) -> bool:
 
 
 def _update_location(member: Member, cluster: Cluster) -> MemberRecord:
-    """Return a member's record with its present address, and with a subcluster if the cluster has standbys."""
+    """Return a member's record with its present address, and with a subcluster if the cluster has standbys.
+
+    The primary keeps its recorded address. So does a MariaDB member whose identity was derived from another address,
+    until group version 3 can store the server ID by which other nodes recognize it.
+    """
     record = member.record
     if cluster.subclusters and not record.subcluster:
         record = replace(record, subcluster=_choose_subcluster(member, cluster))

@@ -57,7 +57,7 @@ class Verification:
     """The running or the last comparison of one replica.
 
     `process`, `drift` and `conflict` describe the replica at the start. If one of them changes, a running comparison
-    starts again.
+    starts again. When it ends, `drift` becomes the drift that its result has caused or confirmed.
 
     Attributes:
         tables: The requested table patterns. Empty means all tables.
