@@ -15,6 +15,7 @@ from services.recovery.core.model.operations import (
     StopReplica,
     Threads,
     find_started_threads,
+    with_running_threads,
 )
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.positions import (
@@ -93,11 +94,19 @@ def _repoint_old_primary(work: Work[RepointCommand]) -> StepResult:
 
 def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
     """Re-point a replica to the new primary, or to the step's source, and wait until it connects."""
-    source, successor = work.command.source, work.command.step.source or work.command.successor
     switches = (Ahead.SEMI_SYNC,) if work.command.step.get_operations(SetSemiSync) else ()
     halves = (Ahead.HALF_TRANSACTION,) if work.session.dialect.names_transactions else ()
     work.session.read_ahead(Ahead.SERVER, Ahead.SETTINGS, *switches, Ahead.WAITING_APPLIERS, *halves)
-    state = work.session.read_settings(work.read())
+    state, step = work.session.read_settings(work.read()), work.command.step
+    if (operations := with_running_threads(step.operations, state)) == step.operations:
+        return _change_source(work, state)
+    command = replace(work.command, step=replace(step, operations=operations))
+    result = _change_source(replace(work, command=command), state)
+    return replace(result, operations=result.operations or operations) if result.done else result
+
+
+def _change_source(work: Work[RepointCommand], state: Instance) -> StepResult:
+    source, successor = work.command.source, work.command.step.source or work.command.successor
     before, channel = find_channel(state, source), find_channel(state, successor)
     if channel is not None and channel.replicating:
         return work.done(f"it already replicated from {successor}")
@@ -108,12 +117,6 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
         for operation in work.command.step.operations
         if isinstance(operation, StopReplica | ChangeSource | StartReplica)
     )
-    if find_started_threads(planned) == Threads.IO and before is not None and before.sql_state is ThreadState.ON:
-        # The applier was started after the plan, for example at the end of a backup. It must not stay stopped.
-        planned = tuple(
-            StartReplica(channel=operation.channel) if isinstance(operation, StartReplica) else operation
-            for operation in planned
-        )
     try:
         match planned:
             case _ if find_started_threads(planned) != Threads.BOTH:

@@ -11,8 +11,9 @@ import pytest
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
+from lab.replication import is_replicating
 from services.ctl.certificates import Authority
-from services.recovery.core.model.operations import StopReplica
+from services.recovery.core.model.operations import StopReplica, Threads, find_started_threads
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.servers.positions import get_executed
@@ -177,6 +178,26 @@ async def test_frozen_replica_keeps_its_applier_and_its_settings(lab: Lab) -> No
     await fleet["p"].execute("CREATE DATABASE later")
     await fleet.caught_up()
     await eventually(has_left_the_former_log, within=30)
+
+
+@pytest.mark.parametrize(
+    "flavor", [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value)) for flavor in Flavor]
+)
+async def test_repoint_keeps_threads_running_that_were_started_after_its_plan(lab: Lab, flavor: Flavor) -> None:
+    p, source, *replicas = fleet = await lab.deploy("p -> r1 r2 r3 r4", flavor=flavor)
+    executor, failed = executor_for(fleet, PATIENT), key_of(p)
+    try:
+        snapshot = await snapshot_of(executor, tuple(fleet))
+        for replica, kept_stopped in zip(replicas, (Threads.IO, Threads.SQL, Threads.BOTH), strict=True):
+            known = snapshot.instances[key_of(replica)]
+            step = repoint_step(known, failed, key_of(source), failed, kept_stopped)
+            command = RepointCommand(step, replace(RECOVERY, failed=failed), known)
+            result = await executor.execute(command, FakeLease(7).guard())
+            assert result.done, result
+            assert await is_replicating(replica), kept_stopped
+            assert find_started_threads(command.finish_step(result, utc_now()).operations) == Threads.BOTH
+    finally:
+        executor.stop()
 
 
 @pytest.mark.parametrize(

@@ -486,6 +486,20 @@ def start_without_threads(stopped_threads: Threads, start: StartReplica) -> Oper
     return (altered(start, threads=threads),) if (threads := start.threads & ~stopped_threads) else ()
 
 
+def with_running_threads(operations: Operations, replica: Instance) -> Operations:
+    """Return the operations of a re-point, changed so that they start each running thread that they stop.
+
+    A plan leaves threads stopped that an operator or a backup has stopped. One that runs on `replica`, as it is now,
+    was started after the plan. An applier that runs with `UNTIL` stays stopped, because it would pass that point.
+    """
+    stop = next((operation for operation in operations if isinstance(operation, StopReplica)), None)
+    planned = find_started_threads(operations)
+    if stop is None or (threads := planned | find_started_threads(stop.undo(replica))) == planned:
+        return operations
+    others = (operation for operation in operations if not isinstance(operation, StartReplica))
+    return *others, StartReplica(threads, stop.channel)
+
+
 def _with_threads(instance: Instance, name: str | None, threads: Threads, state: ThreadState) -> Instance:
     fields = {Threads.IO: "io_state", Threads.SQL: "sql_state"}
     return _with_channel(instance, name, **{fields[thread]: state for thread in threads})

@@ -20,12 +20,15 @@ from services.recovery.core.model.operations import (
     StopReplica,
     Threads,
     apply_all,
+    find_started_threads,
+    with_running_threads,
 )
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.steps.apply import apply_step
 from services.recovery.core.steps.catch_up import catch_up_step
 from services.recovery.core.steps.fence import fence_step
 from services.recovery.core.steps.freeze import freeze_steps
+from services.recovery.core.steps.repoint import repoint_step
 from services.recovery.core.steps.restore import restore_steps
 from services.recovery.messages.convert import step_from_proto, step_to_proto
 from services.shared.topology.channel import ThreadState
@@ -49,6 +52,19 @@ ON, OFF = ThreadState.ON, ThreadState.OFF
 def test_frozen_replica_goes_on_as_before(frozen: Instance, undo: tuple[str, ...]) -> None:
     (step,) = freeze_steps([frozen], P)
     assert step.undo_statements == undo
+
+
+@pytest.mark.parametrize(
+    ("now", "started"),
+    [
+        pytest.param(replica("a", io_state=OFF, sql_state=OFF), Threads.IO, id="as planned"),
+        pytest.param(replica("a", io_state=OFF), Threads.BOTH, id="applier started"),
+        pytest.param(replica("a", io_state=OFF, runs_until=True), Threads.IO, id="applier runs with UNTIL"),
+    ],
+)
+def test_repoint_starts_an_applier_that_runs_without_a_limit(now: Instance, started: Threads) -> None:
+    step = repoint_step(now, P, key("b"), key("b"), kept_stopped=Threads.SQL)
+    assert find_started_threads(with_running_threads(step.operations, now)) == started
 
 
 def test_drained_replica_gets_its_delay_and_its_rest_back() -> None:
