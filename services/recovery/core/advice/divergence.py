@@ -125,6 +125,8 @@ def advise_drift(_: Problem, replica: Instance, inputs: DecisionInput) -> Advice
     if cluster.record is None or member is None or why_drift_returns(cluster.record, cluster.servers, replica):
         return rebuild
     confirmation = Advice.of(advised.confirm_data(replica.key), when="its rows are known to equal the primary's")
+    if not replica.reading.last_check_valid:  # A comparison may still show that it needs no rebuild.
+        return Advice.of(WaitUntil(f"{replica.key} responds, so that its rows can be compared")) | rebuild
     if check := advise_verification(cluster, member):
         return check | rebuild
     last_verification = verification.get_recorded_verifications(cluster).get(member.record.endpoint)

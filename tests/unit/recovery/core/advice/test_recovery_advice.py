@@ -447,6 +447,10 @@ def _discard_statements(own: str, applied: str, known: str, *below: Instance, **
     return next((step.statements for step in given.steps if isinstance(step, RunSql)), ())
 
 
+def test_drift_of_a_replica_that_does_not_respond_is_no_reason_for_a_rebuild_yet() -> None:
+    assert steps(advice(K.DATA_DRIFT, UP, replace(A, reading=UNREADABLE), B)) == [WaitUntil]
+
+
 def test_reset_of_a_binary_log_keeps_the_last_gtid_of_each_former_primary() -> None:
     statements = _discard_statements("0-7-20,0-1-100,0-2-101", "0-1-100", "0-7-20,0-2-50,0-1-105")
     assert "SET @state = CONCAT('0-2-50,0-7-20,', @@gtid_slave_pos)" in statements
