@@ -110,12 +110,12 @@ def _find_applied_at_start(instance: Instance, log_head: Rows) -> str:
 
 
 def select_after_reset(dialect: Dialect, old: Instance, new: Instance, *, has_position: bool) -> dict[str, str]:
-    """Return the statement, by name, that completes a writable server's reading which shows only half of a log reset.
+    """Return the statement, by name, that completes a primary's reading which shows only half of a log reset.
 
     A reset is recognized if the GTIDs and the log position go back in the same reading. But a probe reads the GTIDs
     first, and the position then waits for `RESET MASTER`. A burst probe reads no position (`has_position` is False).
     """
-    if new.read_only or has_restarted(old, new):
+    if (new.read_only and new.sources) or has_restarted(old, new):
         return {}
     if has_position:
         return {"dynamic": select_dynamic(dialect)} if _has_log_gone_back(old, new) else {}
