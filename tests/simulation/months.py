@@ -18,7 +18,7 @@ from tests.simulation.incidents import PLANNED_WORK
 from tests.simulation.model.data import Data
 from tests.simulation.model.server import Server
 from tests.simulation.operators import SETTLE_S, Operator, is_whole, recommended, settle
-from tests.simulation.phases import await_repair, fail_again, inject_faults, take_snapshots
+from tests.simulation.phases import await_repair, await_semi_sync, fail_again, inject_faults, take_snapshots
 from tests.simulation.promises import health_of
 from tests.simulation.scenario import AN_HOUR_S, Event
 from tests.simulation.status import note_status
@@ -92,6 +92,7 @@ async def _make_whole(fleet: Fleet) -> Incident:
         if (end := _why_person(cluster)) is Incident.NO_REASON:
             checker.violate(Violation.NEEDS_PERSON, f"{'; '.join(cluster.defects())}: {_story(fleet)}")
         await Operator(fleet).repair()
+    await await_semi_sync(fleet)
     checker.check_whole(cluster)
     return end
 

@@ -31,8 +31,7 @@ async def run_phases(fleet: Fleet) -> None:
     checker.statements.judge_promises(cluster)
     note_status(fleet)
     await Operator(fleet).repair()
-    if any(map(checker.lacks_semi_sync, fleet.clusters)):  # The last remedy may have attached a replica just now.
-        await settle(fleet, _QUIET_S)
+    await await_semi_sync(fleet)
     note_status(fleet)
     for published in (other for other in fleet.clusters if other.cluster_id):
         checker.check_whole(published)
@@ -40,6 +39,12 @@ async def run_phases(fleet: Fleet) -> None:
         await checker.statements.judge_alarms(cluster)
         await fail_again(fleet)
         note_status(fleet)
+
+
+async def await_semi_sync(fleet: Fleet) -> None:
+    """Give primacy a few seconds to restore the durability: the last repair may have attached a replica just now."""
+    if any(map(fleet.checker.lacks_semi_sync, fleet.clusters)):
+        await settle(fleet, _QUIET_S)
 
 
 def take_snapshots(fleet: Fleet) -> dict[Server, Data]:
