@@ -33,6 +33,7 @@ _NOTES: Final = (
     "disk-nearly-full",
     "binary-logs-too-large",
     "binary-logs-unwatched",
+    "purge-not-permitted",
     "events-stopped",
     "hook-check-failed",
     "rejoin-login-refused",

@@ -32,6 +32,7 @@ from services.recovery.core.safety.binary_logs import (
     find_needs,
     sum_sizes,
 )
+from services.shared.mysql.privileges import Task
 from services.shared.registry.policy import Policy, value_text
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.config.values import size_text
@@ -153,13 +154,16 @@ class BinaryLogs:
             is_low = is_low or bool(compute_excess_bytes(policy, details.binary_logs, disk))
             if is_low and details.binary_logs:
                 details = await executor.details(request, server)
+            needs_grants = policy.purges_logs and details.binary_logs
+            missing_grants = await executor.missing_grants(server, [Task.PURGE]) if needs_grants else ()
         if not (logs := details.binary_logs):
             self._state.log_usage.pop(server.key, None)
             watch.back_off()
             return True
         if not is_low:
-            self._state.log_usage[server.key], watch.retry_s = LogUsage(sum_sizes(logs)), _MIN_PAUSE_S
-            return False
+            self._state.log_usage[server.key] = LogUsage(sum_sizes(logs), missing_grants=missing_grants)
+            watch.retry_s = _MIN_PAUSE_S
+            return bool(missing_grants)
 
         cluster = self._node.policies.cluster(server.cluster_id, self._node.policies.topology())
         server = cluster.snapshot.instances.get(server.key, server)
@@ -176,6 +180,7 @@ class BinaryLogs:
             kept_for=str(needs[0]) if needs and needs[0].count == count else age,
             is_purged=is_due and not obstacle,
             obstacle=obstacle,
+            missing_grants=missing_grants,
         )
         if is_due and not refusal and self._node.may_act:
             reason = _reason(policy, logs, disk)

@@ -16,7 +16,7 @@ from services.recovery.core.safety.binary_logs import LOW_PERCENT, NEARLY_FULL_P
 from services.recovery.health.agents import Reports
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.verdict import list_causes
-from services.shared.advice.advice import NO_ADVICE, Advice, FreeDisk, StartServer, by_hand
+from services.shared.advice.advice import NO_ADVICE, Advice, FreeDisk, RunSql, StartServer, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.policy import Policy
 from services.shared.runtime.config.values import size_text
@@ -79,6 +79,24 @@ def _advise_purge(server: InstanceKey, usage: LogUsage) -> Advice:
     return Advice.of(
         advised.purge_logs(server).that(f"frees {size_text(usage.purgeable_bytes)} of binary logs that no server needs")
     )
+
+
+def find_missing_purge_grants(
+    members: Sequence[Instance], usages: Mapping[InstanceKey, LogUsage]
+) -> Iterator[Condition]:
+    """Yield one warning if the policy purges logs of a member on which recovery's account may not do that.
+
+    The grant is advised on the primary, because it would be an errant transaction on a replica.
+    """
+    lacking = [server.key for server in members if server.key in usages and usages[server.key].missing_grants]
+    if not lacking:
+        return
+    key = min(lacking)
+    grants = usages[key].missing_grants
+    evidence = f"the binary logs of {key} are never purged, because primacy's recovery account lacks the privilege"
+    primary = next((server for server in members if server.leads), None)
+    advice = Advice.of(RunSql(primary.key, grants)) if primary else by_hand(f"run `{'; '.join(grants)}` on the primary")
+    yield report_not_ready("purge-not-permitted", evidence, advice, key)
 
 
 def find_given_up_members(cluster: Cluster) -> Iterator[Condition]:

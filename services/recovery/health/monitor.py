@@ -48,7 +48,12 @@ from services.recovery.health.agents import (
 )
 from services.recovery.health.apply_time import MIN_NOTABLE_WAIT, ApplierSpeed, get_applier_lag
 from services.recovery.health.budget import BURST_S, Budget
-from services.recovery.health.disks import add_full_disk_advice, find_disk_problems, find_given_up_members
+from services.recovery.health.disks import (
+    add_full_disk_advice,
+    find_disk_problems,
+    find_given_up_members,
+    find_missing_purge_grants,
+)
 from services.recovery.health.group import (
     NO_QUORUM,
     GroupView,
@@ -526,7 +531,7 @@ class HealthMonitor:
                 self._app.node.policies.policy(cluster_id, server.key),
             )
             refusals += tuple(find_disk_problems(server, report, state.log_usage.get(server.key), server_policy))
-        refusals += tuple(find_given_up_members(cluster))
+        refusals += (*find_missing_purge_grants(members, state.log_usage), *find_given_up_members(cluster))
         ready = readiness.assess_failover_readiness(cluster, primary, policy, refusals, dry_run)
 
         earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()

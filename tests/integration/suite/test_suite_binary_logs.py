@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shutil
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,7 @@ from primacy.recovery.v1 import change_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Flavor, Fleet, Lab, LabInstance
+from lab.distribution import default_version
 from lab.eventually import eventually
 from lab.nodes.agent import agent_of, copying_agent
 from lab.nodes.operator import Operator, named_shop, suite_of
@@ -28,6 +29,7 @@ from lab.sites.deployment import require_privileges
 from lab.small_disk import fill, other_data, small_disk
 from lab.supervised import supervised
 from services.recovery.health.verdict import list_causes
+from services.shared.mysql.privileges import COMMAND_TASKS, Task
 from services.shared.runtime.config.nodes import Service
 from tests.integration.suite.test_suite_log_readers import reading_log
 from tests.integration.suite.test_suite_rebuild import start
@@ -132,7 +134,9 @@ async def on_small_disk(server: LabInstance) -> AsyncIterator[None]:
 
 
 @contextlib.asynccontextmanager
-async def shop_of(lab: Lab, directory: Path, flavor: Flavor, policy: str, *, agents: bool) -> AsyncIterator[Shop]:
+async def shop_of(
+    lab: Lab, directory: Path, flavor: Flavor, policy: str, *, agents: bool, tasks: Sequence[Task] = COMMAND_TASKS
+) -> AsyncIterator[Shop]:
     require_privileges()
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True, options=_OPTIONS)
     async with contextlib.AsyncExitStack() as stack:
@@ -141,9 +145,8 @@ async def shop_of(lab: Lab, directory: Path, flavor: Flavor, policy: str, *, age
         await fleet["p"].execute("SET GLOBAL read_only = OFF")
         for replica in fleet.replicas:
             await replica.execute("START REPLICA")
-        if flavor is Flavor.MYSQL:
-            grants = ("CLONE_ADMIN, BACKUP_ADMIN, BINLOG_ADMIN ON *.*", "INSERT ON mysql.plugin")
-            await fleet["p"].execute(*(f"GRANT {grant} TO {fleet.credentials.management.user}" for grant in grants))
+        for task in tasks:
+            await fleet.permit(task)
         suite = await stack.enter_async_context(suite_of(fleet, directory))
         shop = Shop(fleet, suite, await named_shop(suite, fleet))
         await fleet["p"].execute(
@@ -192,6 +195,23 @@ async def test_policy_keeps_disks_from_filling_and_gives_up_a_replica_last(
             await shop.write(3)
             await shop.catches_up(r2, p, within=180)
             await shop.until(partial(shop.succeeded, pb.RECOVERY_KIND_REBUILD))
+
+
+async def test_missing_privilege_is_reported_before_a_purge_is_due(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    # MariaDB's account needs SUPER, which covers purges before 11.0.
+    lacks_privilege = flavor is Flavor.MYSQL or not default_version(flavor).startswith("10.")
+    async with shop_of(lab, tmp_path, flavor, "--max-log-size 4MiB", agents=False, tasks=()) as shop:
+        p = shop.fleet["p"]
+        if lacks_privilege:
+            await shop.warns("purge-not-permitted", min(shop.fleet, key=lambda one: one.port), "GRANT", p.endpoint)
+            await shop.fleet.permit(Task.PURGE)
+
+        async def has_purged_without_warning() -> bool:
+            reasons = [cause.reason for cause in await shop.causes()]
+            return "purge-not-permitted" not in reasons and "binlog.000001" not in await logs_of(p)
+
+        await shop.write(7, pause_s=0)
+        await shop.until(has_purged_without_warning)
 
 
 async def test_replica_catches_up_at_full_speed_on_a_nearly_full_disk(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:

@@ -70,6 +70,7 @@ class LogUsage:
         kept_for: Why the oldest kept file is needed, as the words after "kept for", or "" if no file is kept.
         is_purged: True if the policy is about to purge the purgeable files.
         obstacle: Why the policy cannot purge now, as a clause, or "" if it can or there is no policy.
+        missing_grants: The statements that would permit recovery's account to purge; empty without a policy.
     """
 
     total_bytes: int
@@ -78,3 +79,4 @@ class LogUsage:
     kept_for: str = ""
     is_purged: bool = False
     obstacle: str = ""
+    missing_grants: tuple[str, ...] = ()

@@ -9,9 +9,9 @@ import pytest
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.model.binary_logs import LogUsage
-from services.recovery.health.disks import find_disk_problems
+from services.recovery.health.disks import find_disk_problems, find_missing_purge_grants
 from services.shared.registry.policy import Policy
-from tests.support.recovery.topologies import primary
+from tests.support.recovery.topologies import primary, replica
 
 GIB = 1 << 30
 PURGEABLE = LogUsage(31 * GIB, purgeable_bytes=30 * GIB)
@@ -44,3 +44,14 @@ def test_warning(report: AgentReport, usage: LogUsage | None, policy: Policy, te
         f"{cause.evidence} {cause.advice.text}" for cause in find_disk_problems(primary(), report, usage, policy)
     ]
     assert [text in warning for warning in warnings] == ([True] if text else []), warnings
+
+
+def test_grant_for_purges_is_never_advised_on_a_replica() -> None:
+    a = replica("a")
+    p = primary(reading=a.reading)
+    usages = {p.key: PURGEABLE, a.key: replace(PURGEABLE, missing_grants=("GRANT x",))}
+    (warning,) = find_missing_purge_grants([a, p], usages)
+    assert (warning.instance, warning.advice.text) == (str(a.key), f"run `GRANT x` on {p.key}")
+    (warning,) = find_missing_purge_grants([a], usages)
+    assert warning.advice.text == "run `GRANT x` on the primary"
+    assert not list(find_missing_purge_grants([p], usages))
