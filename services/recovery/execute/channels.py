@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
+from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model import sequences
-from services.recovery.core.model.operations import ChangeSource, StartReplica
+from services.recovery.core.model.operations import ChangeSource, SetNetTimeout, StartReplica
 from services.recovery.core.servers.positions import find_channel, get_executed, has_applied_relay_log, subtract
 from services.recovery.core.servers.replicate_from import UNKNOWN_HOST_ERROR, choose_source_endpoint
 from services.recovery.execute.waiting import polls
@@ -97,6 +99,29 @@ def do_commits_wait_for_login(work: AnyWork, source: InstanceKey, channel: Repli
             return any(client.user == _LOGGING_IN for client in session.clients(stalled=True))
     except MysqlError:
         return False
+
+
+@contextmanager
+def temporary_net_timeout(work: AnyWork, choose: Callable[[timedelta], timedelta]) -> Iterator[bool]:
+    """Change the net timeout of a replica for the IO threads that begin to connect in the block.
+
+    Yields whether it was changed. If the session is lost meanwhile, the value stays until the server restarts or a
+    durability sets it again.
+
+    Args:
+        choose: Returns the timeout to use, given the usual one.
+    """
+    settings = work.session.read_configuration(work.read()).settings
+    usual = settings and settings.replica_net_timeout
+    if not usual or choose(usual) == usual:
+        yield False
+        return
+    work.send_all((SetNetTimeout(choose(usual)),))
+    try:
+        yield True
+    finally:
+        if work.session.is_open:
+            work.send_all((SetNetTimeout(usual),))
 
 
 def change_to_address(work: AnyWork, state: Instance, source: InstanceKey) -> StartReplica | None:

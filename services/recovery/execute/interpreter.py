@@ -24,7 +24,6 @@ from services.recovery.core.model.operations import (
     PositionOf,
     RequestPublicKey,
     SetGtidMode,
-    SetNetTimeout,
     SetPassword,
     SetReadOnly,
     StartReplica,
@@ -50,6 +49,7 @@ from services.recovery.execute.channels import (
     change_to_address,
     do_commits_wait_for_login,
     has_executed,
+    temporary_net_timeout,
     thread_errors,
     why_not_applying,
 )
@@ -380,18 +380,10 @@ def _longer_net_timeout(work: AnyWork, channel: ReplicationChannel) -> Iterator[
     Without `skip_name_resolve`, a source looks up the address of a new client before it responds. While DNS hangs, that
     takes 10 s or more. A replica under a durability gives up each attempt after 9 s, so it would never connect.
     """
-    settings = work.session.read_configuration(work.read()).settings
-    usual = settings and settings.replica_net_timeout
-    if not usual or usual >= _MAX_SLOW_LOGIN:
+    with temporary_net_timeout(work, lambda usual: max(usual, _MAX_SLOW_LOGIN)) as has_changed:
+        if has_changed:
+            work.send_all((StopReplica(Threads.IO, channel.name), StartReplica(Threads.IO, channel.name)))
         yield
-        return
-    work.send_all((SetNetTimeout(_MAX_SLOW_LOGIN),))
-    try:
-        work.send_all((StopReplica(Threads.IO, channel.name), StartReplica(Threads.IO, channel.name)))
-        yield
-    finally:
-        if work.session.is_open:  # Otherwise the next reconfiguration shortens it.
-            work.send_all((SetNetTimeout(usual),))
 
 
 def _poll_channel(

@@ -194,6 +194,16 @@ class Dialect:
         return self.mariadb and self.version >= (10, 11, 0)
 
     @property
+    def interrupts_connecting(self) -> bool:
+        """Whether a stop ends an IO thread that is connecting. Since MariaDB 11.4, it waits for the net timeout."""
+        return not self.mariadb or self.version < (11, 4, 0)
+
+    @property
+    def verifies_by_password(self) -> bool:
+        """Whether a channel without a CA verifies an untrusted certificate by its password, not by the host name."""
+        return self.mariadb and self.version >= (11, 4, 0)
+
+    @property
     def tags_gtids(self) -> bool:
         """Whether GTIDs may have tags; writing them needs the privilege `TRANSACTION_GTID_TAG`."""
         return self._since(8, 3)

@@ -115,7 +115,8 @@ async def test_replica_of_the_candidate_stands_in_for_a_sibling_that_cannot_log_
 async def test_only_replica_of_a_hung_intermediate_primary_is_moved(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     """The replica has the stock heartbeat period, and its own timeout does not end during the test."""
     p, m, leaf = fleet = await lab.deploy("p -> m(leaf)", flavor=flavor)
-    await leaf.execute(f"SET GLOBAL {'slave' if flavor is Flavor.MARIADB else 'replica'}_net_timeout = 600")
+    net_timeout = f"{'slave' if flavor is Flavor.MARIADB else 'replica'}_net_timeout"
+    await leaf.execute(f"SET GLOBAL {net_timeout} = 600")
     await set_heartbeat(leaf, 30)
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await suite.settled(fleet)
@@ -124,5 +125,5 @@ async def test_only_replica_of_a_hung_intermediate_primary_is_moved(lab: Lab, tm
         await insert(p, 1)
 
         await eventually(lambda: rows(leaf), within=60, message=suite.logs)
-        assert await source_of(leaf) == p.endpoint
+        assert (await source_of(leaf), int(await leaf.variable(net_timeout))) == (p.endpoint, 600)
         assert (await ended_of_kind(suite, pb.RECOVERY_KIND_DEAD_INTERMEDIATE, m)).state == pb.Recovery.STATE_SUCCEEDED

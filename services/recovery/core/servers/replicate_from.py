@@ -13,6 +13,7 @@ from dataclasses import fields
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.servers.positions import find_channel, get_purged, has_applied_relay_log, subtract_if_known
 from services.shared.mysql.extra_transactions import would_skip, written_past
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
@@ -158,7 +159,7 @@ def choose_source_endpoint(
         return source
     model_servers = [replica] if replica.channels else snapshot.members(server.cluster_id)
     channels = [channel for model_server in model_servers for channel in model_server.channels if channel.names_source]
-    if any(map(_verifies_host_name, channels)):
+    if any(_verifies_host_name(channel, replica) for channel in channels):
         return source
     if any(channel.endpoint == source and channel.io_errno == UNKNOWN_HOST_ERROR for channel in channels):
         return server.address
@@ -183,10 +184,16 @@ def may_be_in_lookup(replica: Instance, source: InstanceKey) -> bool:
     return channel.sql_state is ThreadState.OFF or has_applied_relay_log(replica, source) is True
 
 
-def _verifies_host_name(channel: ReplicationChannel) -> bool:
-    """Return whether a channel accepts only a certificate for the host that it names."""
+def _verifies_host_name(channel: ReplicationChannel, replica: Instance) -> bool:
+    """Return whether a replica with the settings of a channel accepts only a certificate for the host that it names.
+
+    Since MariaDB 11.4, every channel verifies by default. Without a CA, it checks the name only if the operating system
+    trusts the certificate, which no server reports. That is rare, so it is assumed not to be the case.
+    """
     profile = channel.settings and channel.settings.tls_profile
-    return channel.tls and bool(profile and profile.verify_server_certificate)
+    if not (channel.tls and profile and profile.verify_server_certificate):
+        return False
+    return bool(profile.ca_file or profile.ca_path) or not dialect_of(replica).verifies_by_password
 
 
 def describe_changed_settings(before: ReplicationChannel, after: ReplicationChannel) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ from services.recovery.core.servers.replicate_from import choose_source_endpoint
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, ThreadState, TlsProfile
 from services.shared.topology.instance import Instance
+from services.shared.topology.server import Flavor
 from tests.support.recovery.topologies import READ, UNREADABLE, P, key, primary, replica, snapshot, uuid
 
 NAME, ADDRESS, OLD_ADDRESS = key("new"), key("10.0.0.2"), key("10.0.0.1")
@@ -44,6 +45,20 @@ def test_name_needs_evidence_that_servers_use_names(server: Instance, others: li
 )
 def test_name_is_avoided_while_the_name_server_hangs(server: Instance, expected: object) -> None:
     assert choose_source_endpoint(server, NAME, snapshot(NEW, server), lambda _: True) == expected
+
+
+@pytest.mark.parametrize(
+    "reason", [{"configured_source": OLD_ADDRESS}, {"source": NAME, "io_errno": 2005}], ids=["address", "unresolved"]
+)
+@pytest.mark.parametrize(
+    ("version", "ca_file", "expected"), [("11.8.9", "", ADDRESS), ("11.8.9", "ca.pem", NAME), ("10.11.18", "", NAME)]
+)
+def test_default_verification_of_mariadb_needs_no_name(
+    reason: dict[str, Any], version: str, ca_file: str, expected: object
+) -> None:
+    settings = ChannelSettings(tls_profile=TlsProfile(ca_file, verify_server_certificate=True))
+    server = replace(replica("r", tls=True, settings=settings, **reason), flavor=Flavor.MARIADB, version=version)
+    assert choose_source_endpoint(server, NAME, snapshot(NEW, server)) == expected
 
 
 @pytest.mark.parametrize(
