@@ -378,8 +378,9 @@ async def test_pt_table_sync_repairs_many_rows_under_writes(lab: Lab) -> None:
     await fleet.caught_up()
     await change_unlogged(a, "UPDATE app.writes SET id = id - 5000 WHERE id % 50 = 0")
     program = await asyncio.to_thread(toolkit_program, "pt-table-sync")
-    with Writer([p], pause_s=0.02):
+    options = "--execute", "--sync-to-master", "--set-vars", "innodb_snapshot_isolation=OFF"
+    with Writer([p], pause_s=0.001):
         source = f"h={a.host},P={a.port},D=app,t=writes,F={option_file(a)}"
-        await run_program([*program, "--no-version-check", "--execute", "--sync-to-master", source], codes=[2])
+        await run_program([*program, "--no-version-check", *options, source], codes=[2])
     await fleet.caught_up()
     assert (await rows(a), await executed_gtids(a)) == (await rows(p), await executed_gtids(p))
