@@ -143,7 +143,8 @@ async def test_replica_moves_anywhere_and_a_former_primary_rejoins(lab: Lab, tmp
         with _load(a, 1_000_000) as writers:
             await _write_more(writers)
             await p.start("--gtid-mode=OFF")  # It starts writable, and is fenced first.
-            await b.start(*_WITHOUT_GTIDS)
+            # Otherwise a replica that has crashed can fetch events twice: its stored file position is not up to date.
+            await b.start(*_WITHOUT_GTIDS, "--relay-log-recovery=ON")
             await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica", "c": "replica"})
             await _write_more(writers)
         await _await_equal_rows(a, p, b, c)
