@@ -75,6 +75,8 @@ async def apply(session: Session, operation: op.Operation) -> None:
             server.check_replica_count()
         case op.RelaxFlushing() | op.RestoreFlushing():
             variables.is_relaxed = isinstance(operation, op.RelaxFlushing)
+        case op.SetNetTimeout(timeout=timeout):
+            variables.net_timeout_s = timeout.total_seconds()
         case op.PersistOptions(options=options):
             server.data.persisted |= options
         case op.PurgeBinaryLogs(oldest_kept=name):
