@@ -37,6 +37,8 @@ _FLAVOR: Final = {
     ),
     Flavor.MARIADB: (
         "--innodb-log-file-size=16M",
+        # On tmpfs, 10.11.18 does not start again ("corrupted page") after a fast shutdown in its first second.
+        "--innodb-fast-shutdown=0",
         "--binlog-format=ROW",
         "--log-slave-updates",
         "--sync-binlog=1",  # MySQL's default; the others that make commits durable are MariaDB's defaults too.

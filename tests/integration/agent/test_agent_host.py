@@ -110,8 +110,7 @@ async def test_only_a_current_request_for_that_very_process_kills_it(lab: Lab, t
         assert "the fencing token is 7 by now, not 6" in (await node.ask(6, **node.kill_action())).error
 
         outdated, earlier = node.kill_action(), node.report.process
-        server.kill()
-        await server.start()
+        await server.restart()
         await eventually(lambda: node.report.process != earlier, within=30)
         assert "is running" in (await node.ask(7, **outdated)).error
         assert server.running
