@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from dataclasses import replace
 from datetime import datetime, timedelta
+from typing import NoReturn
 
 import pytest
 from primacy.discovery.v1 import discovery_pb2
@@ -14,7 +16,7 @@ from primacy.discovery.v1 import discovery_pb2
 from lab.eventually import eventually
 from services.analysis.app import AnalysisApp
 from services.analysis.core.analyst import TopologyEvent
-from services.analysis.core.model import AnalysisLimits, FindingChanges, TopologyDelta, TopologyProgress
+from services.analysis.core.model import AnalysisLimits, Finding, FindingChanges, TopologyDelta, TopologyProgress
 from services.shared.runtime.errors import (
     ClusterUnknown,
     DependencyUnavailable,
@@ -22,6 +24,7 @@ from services.shared.runtime.errors import (
     InvalidField,
     WatcherTooSlow,
 )
+from services.shared.runtime.system import SYSTEM, RealSystem
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Downtime
 from services.shared.topology.key import InstanceKey
@@ -79,6 +82,14 @@ class FakeHealth:
         self.serving = serving
 
 
+class FullPeriods(RealSystem):
+    """Periodic work first runs a whole period after its start, and not at a random moment of a short test."""
+
+    @staticmethod
+    def monotonic_s() -> float:
+        return 0.0
+
+
 class Desk:
     """An app with its surroundings."""
 
@@ -92,9 +103,17 @@ class Desk:
         """Return the time the test has set."""
         return self.now
 
+    def start(self) -> asyncio.Task[NoReturn]:
+        context = contextvars.copy_context()
+        context.run(SYSTEM.set, FullPeriods())
+        return asyncio.create_task(self.app.run(), context=context)
+
+    def findings(self, cluster: str = "") -> list[Finding]:
+        """Return what is listed, without the notices, which the periodic review adds later."""
+        return [finding for finding in self.app.list_findings(cluster, 0, "")[0] if isinstance(finding, Finding)]
+
     def kinds(self) -> list[FindingKind]:
-        """Return what is listed."""
-        return [finding.kind for finding in self.app.list_findings("", 0, "")[0]]
+        return [finding.kind for finding in self.findings()]
 
     async def hears(self, event: TopologyEvent, *kinds: FindingKind) -> None:
         """Send an event and wait until these kinds are listed."""
@@ -105,7 +124,7 @@ class Desk:
 @pytest.fixture
 async def desk() -> AsyncIterator[Desk]:
     desk = Desk()
-    running = asyncio.create_task(desk.app.run())
+    running = desk.start()
     yield desk
     running.cancel()
     await asyncio.wait([running])
@@ -137,11 +156,11 @@ async def test_health_is_serving_only_while_the_stream_is_alive(desk: Desk) -> N
 async def test_a_broken_stream_changes_no_finding_and_shows_in_staleness(desk: Desk) -> None:
     await desk.hears(a_topology(a_primary(answers=False), a_replica(1)), K.UNREACHABLE_PRIMARY)
     assert desk.app.staleness() == timedelta(seconds=1)
-    before = desk.app.list_findings("", 0, "")
+    before = desk.findings()
     desk.source.break_off()
     await eventually(lambda: desk.health.serving is False, within=5)
     desk.now = at(3600)
-    assert desk.app.list_findings("", 0, "") == before
+    assert desk.findings() == before
     assert desk.app.staleness() == timedelta(seconds=3599)
 
 
@@ -158,8 +177,9 @@ async def test_findings_keep_their_begin_over_a_reconnect(desk: Desk) -> None:
     desk.source.break_off()
     await eventually(lambda: desk.source.streams == 2, within=5)
     desk.now = at(100)
-    await desk.hears(DEAD, K.DEAD_PRIMARY)
-    assert desk.app.list_findings("", 0, "")[0][0].detect_time == at(2)
+    desk.source.say(DEAD)
+    await eventually(lambda: desk.health.serving is True, within=5)
+    assert [(finding.kind, finding.detect_time) for finding in desk.findings()] == [(K.DEAD_PRIMARY, at(2))]
 
 
 async def test_a_watch_begins_with_all_that_holds_and_goes_on_with_changes(desk: Desk) -> None:
@@ -206,7 +226,7 @@ async def test_finding_is_sent_again_when_it_stops_being_pending(desk: Desk) -> 
 
 async def test_a_slow_reader_is_dropped_and_others_are_not() -> None:
     desk = Desk(watcher_limit=2)
-    running = asyncio.create_task(desk.app.run())
+    running = desk.start()
     await desk.hears(HEALTHY)
     async with aclosing(desk.app.watch_findings()) as slow, aclosing(desk.app.watch_findings()) as fast:
         await anext(slow)
@@ -243,15 +263,15 @@ async def test_the_end_of_a_downtime_is_noticed_without_an_event(desk: Desk) -> 
     desk.now = START
     dead = replace(a_primary(answers=False), downtime=Downtime("ops", "disk", START + timedelta(milliseconds=20)))
     await desk.hears(a_topology(dead, a_replica(1, State.FAILING)), K.DEAD_PRIMARY)
-    assert desk.app.list_findings("", 0, "")[0][0].downtimed
+    assert desk.findings()[0].downtimed
     desk.now = at(1)
-    await eventually(lambda: not desk.app.list_findings("", 0, "")[0][0].downtimed, within=5)
+    await eventually(lambda: not desk.findings()[0].downtimed, within=5)
 
 
 async def test_lists_and_explains_by_cluster(desk: Desk) -> None:
     await desk.hears(DEAD, K.DEAD_PRIMARY)
     for name in ("c1", "orders"):
-        assert [finding.instance for finding in desk.app.list_findings(name, 0, "")[0]] == [PRIMARY]
+        assert [finding.instance for finding in desk.findings(name)] == [PRIMARY]
         instances = [explanation.finding.instance for explanation in desk.app.explain(name)]
         assert instances == [PRIMARY, InstanceKey("db1", 3306)]
 
@@ -273,7 +293,7 @@ async def test_refuses_an_alias_of_two_clusters(desk: Desk) -> None:
     await desk.hears(replace(DEAD, clusters=twins), K.DEAD_PRIMARY)
     with pytest.raises(InvalidField, match="alias of 2 clusters"):
         desk.app.list_findings("orders", 0, "")
-    assert len(desk.app.list_findings("c1", 0, "")[0]) == 1
+    assert len(desk.findings("c1")) == 1
 
 
 async def test_changes_are_listed_page_by_page_newest_first(desk: Desk) -> None:
