@@ -38,6 +38,8 @@ def _purge(work: AnyWork) -> StepResult:
         work.send_all((last,))
     readers = f"; its clients are {', '.join(work.instance.log_readers)}" if work.instance.log_readers else ""
     kept = f"it has kept {after[0]} and later logs, because a client of its binary log or a commit uses them{readers}"
+    if work.session.dialect.remembers_refused_purge:
+        kept += "; after that client has left, this version needs FLUSH BINARY LOGS"
     if after[0] == before[0]:
         return work.failed(kept, step.operations)
     return work.done(f"purged the logs from {before[0]} on, but {kept}")

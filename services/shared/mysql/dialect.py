@@ -204,6 +204,11 @@ class Dialect:
         return self.mariadb and self.version >= (11, 4, 0)
 
     @property
+    def remembers_refused_purge(self) -> bool:
+        """Whether a binary log that a purge found in use is kept until a dump thread opens another file."""
+        return self.mariadb and self.version >= (11, 4, 0)
+
+    @property
     def tags_gtids(self) -> bool:
         """Whether GTIDs may have tags; writing them needs the privilege `TRANSACTION_GTID_TAG`."""
         return self._since(8, 3)

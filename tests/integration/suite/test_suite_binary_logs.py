@@ -358,6 +358,9 @@ async def test_size_limit_needs_no_agent_and_keeps_what_others_need(lab: Lab, tm
             await r2.execute("STOP REPLICA", f"{change} {word}_DELAY = 0", "START REPLICA")
             await shop.warns("binary-logs-too-large", p, "a client of its binary log", "root@127.0.0.1")
             assert pinned <= min(await logs_of(p)) < max(await logs_of(p))
+        if flavor is Flavor.MARIADB and not p.version.startswith("10."):
+            await shop.warns("binary-logs-too-large", p, "needs FLUSH BINARY LOGS")
+            await p.execute("FLUSH BINARY LOGS")
         await shop.until(partial(is_within_limit, p))
 
         # A standby that lags holds back the logs of its source, and of the replica that would replace that source.
