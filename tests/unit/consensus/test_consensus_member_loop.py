@@ -362,7 +362,6 @@ async def test_follower_changes_and_judges_nothing() -> None:
 
 
 async def test_transfer_without_anybody_is_a_result() -> None:
-    """8.1."""
     with world(1) as alone:
         await alone.lead()
         result = await alone.loop.transfer(0, 5, drain_ns=MILLISECOND)
@@ -371,7 +370,6 @@ async def test_transfer_without_anybody_is_a_result() -> None:
 
 
 async def test_quarantine_ends_leadership_and_is_written_down() -> None:
-    """14.6."""
     with world(1) as alone:
         await alone.lead()
         alone.loop.set_quarantine("a clone")

@@ -285,7 +285,7 @@ async def test_vote_of_a_member_that_lost_its_store_does_not_arrive(ends: tuple[
 
 
 async def test_older_release_learns_which_version_the_group_speaks(ends: tuple[End, ...]) -> None:
-    """18.4: it may not have applied the version, and will not before it is upgraded."""
+    """It may not have applied the version, and will not before it is upgraded."""
     one, two, _ = ends
     both = group_of(one, two)
     one.view = KnownGroup(4, both, 1, both, 1, group_version=2)

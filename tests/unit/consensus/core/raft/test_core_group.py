@@ -198,7 +198,7 @@ def _deadlines(preferences: dict[int, int], count: int = 50) -> list[int]:
     ],
 )
 def test_deadline_waits_for_the_preferred(preferences: dict[int, int], delay: int) -> None:
-    """8.2: later by E/2 * (best - own) / 100, the draw being the same."""
+    """Later by E/2 * (best - own) / 100, the draw being the same."""
     equal = _deadlines({1: 50, 2: 50})
     assert [late - early for late, early in zip(_deadlines(preferences), equal, strict=True)] == [delay] * len(equal)
 
@@ -231,7 +231,7 @@ def test_who_may_not_lead_never_campaigns(configuration: Configuration) -> None:
 
 
 def test_voter_of_preference_0_campaigns_only_when_nobody_led_for_long() -> None:
-    """8.2: a preference never vetoes; 4 * election_max without a leader, then the group takes whom it can get."""
+    """A preference never vetoes; 4 * election_max without a leader, then the group takes whom it can get."""
     configuration = configuration_of([RaftMember(1, preference=0), RaftMember(2)])
     core = RaftCore(SETTINGS, BootState(configuration=configuration), 1, 0)
     asked_at = []
@@ -286,7 +286,6 @@ def test_follower_refuses_a_transfer_and_a_change() -> None:
     ],
 )
 def test_unfit_target_is_refused(target: int, change: Callable[[HeartbeatAck], HeartbeatAck]) -> None:
-    """8.1."""
     leader = Leader(configuration_of([*group_of(1, 2, 3).members, RaftMember(4, kind=MemberKind.LEARNER)]))
     leader.answer(leader.after(60 * MILLISECOND), change)
     leader.core.step(TransferRequested(target, E, 7), leader.now)
@@ -365,7 +364,6 @@ def test_higher_term_of_a_learner_is_believed() -> None:
 
 
 def test_judging_a_change_changes_nothing() -> None:
-    """18.2, validate_only."""
     leader = Leader(group_of(1, 2, 3))
     assert leader.core.judge_change(PromoteMember(2), force=False) is ChangeBlocker.ALREADY_MEMBER
     assert leader.core.take_output() == Output()
@@ -399,7 +397,7 @@ def test_heartbeat_answer_tells_clock_readiness_and_digest() -> None:
 
 
 def test_quarantined_member_promises_nothing_and_acknowledges_nothing() -> None:
-    """14.6, I20."""
+    """I20."""
     core = RaftCore(SETTINGS, BootState(configuration=group_of(1, 2, 3), quarantine="restored"), 1, 0)
     answer = _answer_to_a_heartbeat(core, 5)
     assert (answer.promise_ns, answer.quarantined) == (0, True)
@@ -429,7 +427,7 @@ def test_leader_that_is_quarantined_steps_down() -> None:
     ],
 )
 def test_follower_that_lost_acknowledged_entries_is_not_counted(sent_after: int, hint: int, counted: bool) -> None:
-    """14.6: only a refusal of something sent after the acknowledgement shows that."""
+    """Only a refusal of something sent after the acknowledgement shows that."""
     leader = Leader(group_of(1, 2, 3))
     leader.answer(leader.after(60 * MILLISECOND))
     acknowledged_at = leader.now - 60 * MILLISECOND

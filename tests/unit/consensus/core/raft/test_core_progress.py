@@ -89,7 +89,7 @@ def test_learner_whose_store_is_in_trouble_has_not_caught_up(health: StoreHealth
 
 
 def test_store_stalls_after_four_heartbeats_at_the_earliest() -> None:
-    """8.6: a disk that is slower than `store_stall` is no reason while even heartbeats are rarer."""
+    """A disk that is slower than `store_stall` is no reason while even heartbeats are rarer."""
     timers = {"heartbeat": 600, "election_min": 2_400, "election_max": 4_800, "store_stall": 2_000}
     settings = CoreSettings(1, **{name: ms * MILLISECOND for name, ms in timers.items()})
     core = RaftCore(settings, BootState(configuration=group_of(1)), seed=1, now=0)

@@ -98,7 +98,7 @@ def test_who_is_fit(peer: PeerProgress, fit: bool) -> None:
 
 
 def test_best_comes_first() -> None:
-    """8.1: preference, then match."""
+    """Preference, then match."""
     assert _fit(_peer(2, match_index=100), _peer(3, match_index=50)) == [3, 2]
     assert _fit(_peer(1, match_index=50), _peer(2, match_index=60)) == [2, 1]
     assert _fit(_peer(2), _peer(1)) == [1, 2]
@@ -126,7 +126,7 @@ def test_unfit_moment_starts_the_wait_anew() -> None:
 
 
 def test_leader_of_preference_0_hands_over_at_once() -> None:
-    """8.2: it leads as a last resort only."""
+    """It leads as a last resort only."""
     tie_breaker = replace(_status(_peer(2)), member_id=4)
     assert _decide(_watch(), tie_breaker, NOW) == TransferDecision(2, TransferReason.PREFERENCE)
 
