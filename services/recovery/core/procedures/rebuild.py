@@ -376,8 +376,14 @@ def _list_donors(server: Instance, primary: Instance, situation: Situation) -> l
         if not (replica.errant_gtid_set or get_configured_delay(replica))
         if replica.downtime is None and replica.log_replica_updates
         if not (lost_own(replica, primary) or never_sent(replica, primary))
+        if not _lacks_writes_of(server, replica, primary)
     ]
     return [*sorted(replicas, key=lambda replica: (replica.data_center != server.data_center, replica.key)), primary]
+
+
+def _lacks_writes_of(server: Instance, donor: Instance, primary: Instance) -> bool:
+    """Return whether a donor has yet to apply transactions of a former primary, whose copy would skip them."""
+    return bool(lost_own(replace(donor, server_uuid=server.server_uuid, server_id=server.server_id), primary))
 
 
 def needs_hook(server: Instance, primary: Instance, situation: Situation) -> bool:

@@ -19,7 +19,7 @@ from services.recovery.core.servers.copies import (
 )
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
-from services.shared.topology.server import Flavor
+from services.shared.topology.server import Flavor, MariadbGtidState
 from tests.support.recovery.topologies import NOW, READ, P, cluster_of, key, primary, replica, snapshot
 
 READY = CopyHost(tool_version="10.11.9", data_bytes=10 << 30, free_bytes=20 << 30)
@@ -63,6 +63,30 @@ def test_donor_and_means(given: dict[str, Any], donor: str, means: str) -> None:
 )
 def test_refusal_names_the_obstacle(given: dict[str, Any], reason: str) -> None:
     assert reason in planned(**given).refusal_reason
+
+
+@pytest.mark.parametrize(
+    ("donor_gtids", "donor"),
+    [
+        pytest.param("0-7-90", "p", id="lacks writes of b"),
+        pytest.param("0-7-100", "a", id="lacks only later writes"),
+        pytest.param("0-7-100,0-1-105", "a", id="has a part of the later writes"),
+    ],
+)
+def test_donor_has_all_writes_of_a_former_primary(donor_gtids: str, donor: str) -> None:
+    def having(gtids: str) -> dict[str, Any]:
+        position = gtids.rpartition(",")[2]
+        state = MariadbGtidState(replica_position=position, binlog_state=gtids)
+        return {"flavor": Flavor.MARIADB, "executed_gtid_set": position, "mariadb_gtid_state": state}
+
+    settings = ChannelSettings(filters=ReplicationFilters())
+    servers = snapshot(
+        primary(reading=READ, server_id=1, **having("0-7-100,0-1-110")),
+        replica("a", io_state=ThreadState.ON, settings=settings, server_id=2, **having(donor_gtids)),
+        replica("b", channels=(), server_id=7, **having("0-7-103")),
+    )
+    situation = Situation(replace(cluster_of(), snapshot=servers), key("b"), NOW, target=P, rebuild_hook=HOOK)
+    assert plan_rebuild(situation).steps[-1].source == key(donor)
 
 
 def test_files_of_another_format_and_encrypted_ones_are_refused() -> None:
