@@ -35,7 +35,7 @@ class RecordedDisk(Disk):
         difference = _difference(found, self.store.load())
         self._must(not difference, "S1-S7", f"the store does not hold what was written to it: {difference}")
         trusted = not found.quarantine or self.is_behind
-        self._must(trusted, "14.6", f"a store that lost nothing is not trusted: {found.quarantine}")
+        self._must(trusted, "S1-S7", f"a store that lost nothing is not trusted: {found.quarantine}")
         return found
 
     def take_backup(self) -> None:
