@@ -100,6 +100,8 @@ services:
         PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim-bookworm}
     command: ["haproxy", "-W", "-db", "-f", "/etc/primacy/haproxy.cfg"]
     restart: unless-stopped
+    # A new container has another host name and address. Without this, primacy would report the former one as silent.
+    environment: {PRIMACY_ROUTER_ID: haproxy}
     networks: [primacy]
     volumes:
       - ./compose/haproxy.cfg:/etc/primacy/haproxy.cfg:ro

@@ -139,6 +139,10 @@ def test_haproxy_has_the_configuration_that_the_command_prints() -> None:
     assert printed.partition("\n")[2] in (ROOT / "compose" / "haproxy.cfg").read_text(encoding="utf-8")
 
 
+def test_haproxy_is_the_same_router_in_a_new_container() -> None:
+    assert SUITE["services"]["haproxy"]["environment"]["PRIMACY_ROUTER_ID"]
+
+
 def test_every_variable_is_listed_in_the_env_file() -> None:
     used = set(re.findall(r"\$\{(\w+)", json.dumps([SUITE, TOPOLOGY])))
     assert used == set(re.findall(r"^#(\w+)=", (ROOT / ".env").read_text(encoding="utf-8"), re.MULTILINE))
