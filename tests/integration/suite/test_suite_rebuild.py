@@ -620,6 +620,27 @@ async def test_copy_of_a_mariadb_primary_does_not_run_its_scheduled_events(lab: 
 
 
 @pytest.mark.mariadb
+async def test_mariadb_replica_whose_applier_waits_for_semi_sync_is_rebuilt(lab: Lab, tmp_path: Path) -> None:
+    p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    waiting = "SELECT ID FROM information_schema.processlist WHERE STATE = 'Waiting for semi-sync ACK from slave'"
+    await r1.execute("SET GLOBAL rpl_semi_sync_master_timeout = 60000, GLOBAL rpl_semi_sync_slave_enabled = ON")
+    async with managed(fleet, tmp_path) as suite:
+
+        async def is_read() -> bool:
+            servers = (await suite.node(1).instances()).values()
+            return any(server.semi_sync.source_enabled for server in servers)
+
+        await r1.execute("SET GLOBAL rpl_semi_sync_master_enabled = ON")
+        await eventually(is_read, within=30)
+        await insert(p, 2)
+        await eventually(lambda: r1.query(waiting), within=10)
+        rebuilt = await run(suite, f"server rebuild {r1.endpoint}")
+        assert rebuilt.code == 0, rebuilt
+        await insert(p, 3)
+        await eventually(lambda: has_rows(r1, 1, 2, 3), within=10)
+
+
+@pytest.mark.mariadb
 async def test_example_hook_refuses_a_redo_log_elsewhere_and_copies_every_domain(lab: Lab, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
     await r.shutdown()

@@ -114,7 +114,7 @@ def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedur
             replica_keys.append(server.key)
     yield Together(steps)
     if held_up_replicas := [server for server in map(run.server, replica_keys) if is_held_up_by_own_commits(server)]:
-        yield Together([final_fence_step(server, read_only_has_failed=True) for server in held_up_replicas])
+        yield Together([final_fence_step(server, commits_wait=True) for server in held_up_replicas])
 
 
 def _choose_read_only_operation(replica: Instance) -> SetReadOnly:

@@ -117,31 +117,36 @@ class FenceResult(StepResult):
     locked_out: bool = False
 
 
-def fence_step(server: Instance, *, read_only_has_failed: bool = False) -> Step:
+def fence_step(server: Instance, *, commits_wait: bool = False) -> Step:
     """Return the step that fences a server.
 
     Args:
-        read_only_has_failed: An attempt to set only `read_only` has just failed there.
+        commits_wait: Commits there are known to wait for semi-sync replicas, and would hold up the fence.
     """
-    operations = fence_operations(server, read_only_has_failed=read_only_has_failed)
+    operations = fence_operations(server, commits_wait=commits_wait)
     if server.stalled:  # The full fence follows only if the disk works again. The undo must cover it too.
         # `dict.fromkeys` drops the operations that occur in both, and keeps the order.
         operations = tuple(dict.fromkeys((*_stalled_lock_out_operations(server), *operations)))
     return make_step(server, StepKind.FENCE, operations, reversible=server.read_only is False)
 
 
-def final_fence_step(server: Instance, *, read_only_has_failed: bool = False) -> Step:
+def final_fence_step(server: Instance, *, commits_wait: bool = False) -> Step:
     """Return the fence of a server that must stay read-only, also if the recovery is rolled back."""
-    return replace(fence_step(server, read_only_has_failed=read_only_has_failed), undo=())
+    return replace(fence_step(server, commits_wait=commits_wait), undo=())
 
 
 def is_held_up_by_own_commits(server: Instance) -> bool:
     """Return whether a writable server has too few semi-sync replicas, so that commits and `read_only` would hang."""
-    commits_wait = server.semi_sync.lacks_replicas and server.semi_sync.source_status is not False
-    return server.reading.last_check_valid and server.writable and commits_wait
+    return server.writable and may_have_waiting_commits(server)
 
 
-def fence_operations(instance: Instance, *, read_only_has_failed: bool = False) -> Operations:
+def may_have_waiting_commits(server: Instance) -> bool:
+    """Return whether a server has too few semi-sync replicas, and still waits for them, also in its applier."""
+    semi_sync = server.semi_sync
+    return server.reading.last_check_valid and semi_sync.lacks_replicas and semi_sync.source_status is not False
+
+
+def fence_operations(instance: Instance, *, commits_wait: bool = False) -> Operations:
     """Return the operations of a fence: no account can write, and no waiting commit is acknowledged to its client.
 
     The module's docstring explains the order on MySQL. See also `execute/fence.py`.
@@ -154,9 +159,9 @@ def fence_operations(instance: Instance, *, read_only_has_failed: bool = False) 
         is_applying = any(channel.sql_state is ThreadState.ON for channel in instance.channels)
         needs_lock = not instance.super_read_only and (instance.overrides_fence or not is_applying)
         # The applier may be waiting for semi-sync replicas that have left, and `read_only` waits for the applier. So
-        # after a failed attempt, the fence disables semi-sync. It locks out the clients first, so that none of them
-        # sees a waiting commit succeed.
-        must_end_wait = (read_only_has_failed or instance.is_partly_fenced) and instance.semi_sync.source_enabled
+        # if that is known, or after a failed attempt, the fence disables semi-sync. It locks out the clients first, so
+        # that none of them sees a waiting commit succeed.
+        must_end_wait = (commits_wait or instance.is_partly_fenced) and instance.semi_sync.source_enabled
         end_of_wait = RefuseWriteTransactions(), KillSessions(), SetSemiSync(source=False)
         release = end_of_wait if must_end_wait and (is_applying or instance.upstreams) else ()
         return (*release, *refusal, *((KeepReadLock(),) if needs_lock else ()))
