@@ -169,6 +169,8 @@ class Session:
         self._semi_sync_waits = SemiSyncWaits()
         self._begin_time = clock.utc_now()
         self._connection_id = 0
+        self._is_fresh = True
+        """Whether this connection has not been read in full yet, so that a restart may still be unnoticed."""
         self._peer = ""
         self._has_reported_shutdown = False
         self._hanging: list[int] = []  # Sessions of earlier probes that may still run on the server.
@@ -307,12 +309,12 @@ class Session:
     def _read_once(self, depth: ProbeDepth) -> Instance:
         if self._connection is not None and self._connection.is_open:
             if depth is ProbeDepth.FULL and self._lacks_privilege and (renewed := self._reconnect(self._connection)):
-                return self._read_over(renewed, depth, fresh=True)
+                return self._read_over(renewed, depth)
             try:
-                return self._read_over(self._connection, depth, fresh=False)
+                return self._read_over(self._connection, depth)
             except ConnectionLost as lost:  # It may have been closed long ago, so a new connection is tried.
                 self._has_reported_shutdown = lost.number == _SERVER_SHUTDOWN
-        return self._read_over(self._connect(), depth, fresh=True)
+        return self._read_over(self._connect(), depth)
 
     @property
     def _lacks_privilege(self) -> bool:
@@ -342,6 +344,7 @@ class Session:
         connection = MysqlConnection(self.key, self._settings)
         self._connection = connection
         self.connection_count += 1
+        self._is_fresh, self._in_one_trip = True, False
         self._writes = ReadOnlyWrites()  # The server may have been writable since the last connection.
         if self._aborted:
             raise ServerTimeout(str(self.key), 0, "no answer in time")
@@ -359,8 +362,8 @@ class Session:
         self._gaps = dict(self._too_long)
         return connection
 
-    def _read_over(self, connection: MysqlConnection, depth: ProbeDepth, *, fresh: bool) -> Instance:
-        dialect = self._dialect
+    def _read_over(self, connection: MysqlConnection, depth: ProbeDepth) -> Instance:
+        dialect, fresh = self._dialect, self._is_fresh
         assert dialect is not None
         if depth is ProbeDepth.FULL:
             self._gaps = dict(self._too_long)
@@ -425,6 +428,7 @@ class Session:
         self._newest_rows = {name: result for name, result in rows.items() if name in _KEPT}
         self._rows |= self._newest_rows
         self._last = seen
+        self._is_fresh = fresh and self._status_hangs  # The process was left out then.
         return seen
 
     def _statements(self, dialect: Dialect, depth: ProbeDepth, *, fresh: bool) -> Mapping[str, str]:

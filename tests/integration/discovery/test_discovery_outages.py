@@ -228,6 +228,36 @@ async def test_replica_that_was_promoted_unseen_is_read_although_a_probe_hangs_b
 
 
 @pytest.mark.mariadb
+async def test_restart_of_a_replica_is_noticed_although_its_first_probe_hangs(lab: Lab) -> None:
+    server = (await lab.deploy("p -> r1", flavor=Flavor.MARIADB))["r1"]
+    account = server.credentials.reader
+    settings = ConnectionSettings(account.user, account.password, read_timeout=timedelta(seconds=1))
+    with closing(Session(InstanceKey.parse(server.endpoint), settings, RealSystem(), Columns())) as session:
+
+        async def read() -> Instance | ProbeFailure:
+            return (await asyncio.to_thread(session.read, ProbeDepth.ROUTINE)).outcome
+
+        async def process() -> int:
+            return outcome.process if isinstance(outcome := await read(), Instance) else 0
+
+        first_process = await eventually(process, within=30)
+        server.kill()
+        await server.start("--read-only")
+        await server.execute(
+            "SET GLOBAL rpl_semi_sync_master_wait_point = AFTER_SYNC",
+            "SET GLOBAL rpl_semi_sync_master_timeout = 600000, GLOBAL rpl_semi_sync_master_enabled = ON",
+        )
+        for row in (1, 2):  # The second commit keeps the binary log locked while it waits for the first.
+            with pytest.raises(pymysql.OperationalError):
+                await server.execute(f"INSERT INTO app.writes (id) VALUES ({row})", timeout_s=1)
+        assert isinstance(await read(), ProbeFailure)
+        assert isinstance(await read(), ProbeFailure)  # It finds the first one, and keeps its new connection.
+
+        await server.execute("SET GLOBAL rpl_semi_sync_master_enabled = OFF")
+        assert await eventually(process, within=30) > first_process
+
+
+@pytest.mark.mariadb
 async def test_transaction_that_mariadb_skips_just_before_a_crash_leaves_a_trace(lab: Lab) -> None:
     primary, replica = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
     account, ids = replica.credentials.reader, itertools.count(1)

@@ -166,6 +166,16 @@ def test_grant_that_is_missing_for_the_state_itself_is_named_in_the_failure() ->
     assert outcome.problem.endswith("on the server: GRANT REPLICATION CLIENT ON *.* TO 'user'")
 
 
+def test_new_connection_is_read_in_full_until_a_probe_succeeds() -> None:
+    answers = Server()
+    answers.replaced["SHOW REPLICA STATUS"] = REFUSED
+    with mysql_stand_in(answers) as server, session_with(server) as session:
+        assert isinstance(session.read(ProbeDepth.ROUTINE).outcome, ProbeFailure)
+        answers.replaced.clear()
+        assert read(session, ProbeDepth.ROUTINE).server_uuid == UUID
+        assert session.connection_count == 1
+
+
 def test_answer_of_an_unexpected_shape_is_a_failure_with_a_reason() -> None:
     answers = Server()
     answers.replaced["SHOW BINARY LOG"] = [{"Datei": "b.000001"}]
