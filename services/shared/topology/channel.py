@@ -61,6 +61,11 @@ class BinlogPosition(Value, frozen=True):
     def base_name(self) -> str:
         return self._key()[0]
 
+    @property
+    def file_number(self) -> int:
+        """The number at the end of the file's name; 0 if it has none."""
+        return self._key()[1]
+
     def follows(self, other: BinlogPosition) -> bool:
         """Return whether this position is strictly after `other` in the same log (base name, number, offset)."""
         return self._key() > other._key()

@@ -11,11 +11,14 @@ The log is listed in pieces, if necessary by several probes. Transactions that c
 
 If this node has restarted as well, the search begins at its stored reading. That reading may be days old, and files
 are purged in such a time. So only a gap among the listed transactions counts then.
+
+Without any earlier reading, as for a replica at a new address, the search begins with the file before the present one.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Final, NamedTuple
 
 from services.discovery.core.probes.replica_reports import Rows
@@ -23,7 +26,7 @@ from services.shared.mysql.binlog import MAGIC, MARIADB_GTID, listed_earlier_gti
 from services.shared.mysql.dialect import literal
 from services.shared.topology.channel import BinlogPosition, ReplicationFilters
 from services.shared.topology.instance import GAP_IN_LOG, Instance
-from services.shared.topology.process import has_restarted
+from services.shared.topology.process import has_restarted, has_run_for
 from services.shared.topology.value import altered
 
 _MAX_EVENTS: Final = 2_000
@@ -32,6 +35,8 @@ _MIN_EVENTS: Final = 2
 """A piece begins with the last event of the piece before it, because `End_log_pos` can be 0 since MariaDB 11.4."""
 MAX_PIECES: Final = 1_500
 """About 600,000 small transactions. A replica that has logged more since its last probe counts as having a gap."""
+_RECENT_START: Final = timedelta(hours=1)
+"""An unknown replica with a longer uptime is not searched. Otherwise a new node would list up to 1 GB on each one."""
 
 _Numbers = dict[tuple[int, int], int]
 """The highest sequence number for each GTID domain and server ID."""
@@ -59,12 +64,13 @@ class _Search:
         known: The same, with the replica position at that probe.
         reached: Up to these transactions, there is no new gap.
         end: The end of the log at the first probe after the restart.
-        is_from_store: The last probe before the restart is a stored reading.
+        ignores_unlisted: Transactions that cannot be listed are no gap, because there is no recent probe to begin at.
         applied: The replica position after the restart, without the servers that already have a transaction in the
             file of `end`. A later skip has left the usual trace.
         has_shared_domain: There are more channels than domains, so a domain may have several sequences of numbers.
         writers: Only transactions with these server IDs are checked; None = all.
         has_seen_file_start: No transaction after `known` can precede the listed ones.
+        unknown_replica_id: The server ID of a replica without an earlier reading, otherwise None.
     """
 
     piece: Piece
@@ -73,12 +79,13 @@ class _Search:
     known: _Numbers
     reached: _Numbers
     end: BinlogPosition
-    is_from_store: bool
+    ignores_unlisted: bool
     applied: _Numbers = field(default_factory=dict)
     has_shared_domain: bool = False
     writers: frozenset[int] | None = None
     piece_count: int = 0
     has_seen_file_start: bool = False
+    unknown_replica_id: int | None = None
 
     @property
     def is_complete(self) -> bool:
@@ -91,7 +98,7 @@ class _Search:
             earlier, self.has_seen_file_start = _highest_numbers(earlier_gtids), True
             if self._is_ahead(self.logged, earlier) and start.files_after(self.probed):
                 return False  # A restore or a power cut has removed the evidence.
-            if self._is_ahead(earlier, self.reached) and not self.is_from_store:
+            if self._is_ahead(earlier, self.reached) and not self.ignores_unlisted:
                 return True  # An earlier file is purged or unreadable.
             self.reached |= {key: max(number, self.reached.get(key, 0)) for key, number in earlier.items()}
         for gtid in listed_gtids(events or ()):
@@ -104,8 +111,9 @@ class _Search:
         if self.is_complete:
             return False
         if not self._advance(events):
-            return events is not None or not self.is_from_store
-        return None if self.piece_count < MAX_PIECES else not self.is_from_store
+            expected = {key: number for key, number in self.applied.items() if not self._may_jump(*key)}
+            return self._is_ahead(expected, self.reached) and (events is not None or not self.ignores_unlisted)
+        return None if self.piece_count < MAX_PIECES else not self.ignores_unlisted
 
     def _advance(self, events: Rows | None) -> bool:
         """Move to the next piece, and return whether there is one.
@@ -114,14 +122,14 @@ class _Search:
         repeated with fewer events, until only the unreadable rest of the file is left.
         """
         start, count = self.piece
-        if not (self.is_from_store and self.probed.follows(start)):  # A file of 1 GB may need more than `MAX_PIECES`.
+        if not (self.ignores_unlisted and self.probed.follows(start)):  # A file of 1 GB may exceed `MAX_PIECES`.
             self.piece_count += 1
         if events is None and count > _MIN_EVENTS:
             self.piece = Piece(start, max(count // 8, _MIN_EVENTS))
         elif events is not None and len(events) == count:
             self.piece = Piece(BinlogPosition(start.file, int(events[-1]["Pos"])), min(2 * count, _MAX_EVENTS))
         elif self.end.files_after(start):
-            self.piece = Piece(_start_of_next_file(start), _MAX_EVENTS)
+            self.piece = Piece(_start_of_file(start, files_later=1), _MAX_EVENTS)
         else:
             return False
         return True
@@ -134,7 +142,16 @@ class _Search:
         """
         last_numbers = [last for (other, _), last in self.reached.items() if other == domain]
         is_new = bool(last_numbers) and self._is_ahead({(domain, writer): number}, self.reached)
-        return is_new and number - 1 not in last_numbers
+        return is_new and number - 1 not in last_numbers and not self._may_jump(domain, writer)
+
+    def _may_jump(self, domain: int, writer: int) -> bool:
+        """Return whether the next number of a server may come from the provisioning of an unknown replica.
+
+        For example, replica 2 has logged its accounts as 0-2-1 to 0-2-5, and loads a dump with the position 0-1-900.
+        Its log continues with 0-1-901, or with 0-2-901 if it writes first.
+        """
+        is_first = (domain, writer) not in self.reached
+        return self.unknown_replica_id is not None and (is_first or writer == self.unknown_replica_id)
 
     def _confirm_gap(self, domain: int, writer: int) -> bool | None:
         """Return True, or list the file again from its start if the missing transactions may precede `probed`.
@@ -142,7 +159,7 @@ class _Search:
         A probe reads the position after the GTIDs, and a busy replica logs transactions between these two statements.
         """
         is_first = self._get_last(self.reached, domain, writer) == self._get_last(self.known, domain, writer)
-        if self.has_seen_file_start or not (self.is_from_store and is_first):
+        if self.has_seen_file_start or not (self.ignores_unlisted and is_first):
             return True
         self.piece, self.reached = Piece(_start_of_file(self.probed), _MAX_EVENTS), dict(self.known)
         self.has_seen_file_start = True
@@ -184,17 +201,21 @@ class LogGaps:
     def begin_after_restart(self, old: Instance, new: Instance) -> None:
         """Begin a search if a replica has restarted between two readings. An unfinished search is extended.
 
-        At the first probe, the stored reading takes the place of `old`.
+        At the first probe, the stored reading takes the place of `old`. It is matched by the server ID, because its
+        UUID may be derived from another endpoint. Without it, a replica is searched if it has started recently.
         """
         stored, self._stored = self._stored, None
-        if stored is not None and stored.server_uuid == new.server_uuid:
+        if stored is not None and stored.server_id == new.server_id:
             old, self._process, self._has_gap = stored, stored.process, stored.skip_trace.endswith(GAP_IN_LOG)
+        if old.mariadb_gtid_state is None or old.server_id != new.server_id:  # Two servers can swap their addresses.
+            self._search, self._position = _begin_at_previous_file(new), None
+            self._process, self._has_gap = new.process, False
+            return
         if not has_restarted(old, new):
             return
         search, self._search, self._process, self._has_gap = self._search, None, new.process, False
-        before, after = old.mariadb_gtid_state, new.mariadb_gtid_state
-        probed, end = old.binlog_position, new.binlog_position
-        if before is None or after is None or probed is None or end is None:
+        before, probed, end = old.mariadb_gtid_state, old.binlog_position, new.binlog_position
+        if new.mariadb_gtid_state is None or probed is None or end is None:
             return
         self._position = _start_of_file(end)  # For a further restart after only one probe.
         # Each start begins a new file. Otherwise the log was replaced, for example by a rebuild.
@@ -205,11 +226,7 @@ class LogGaps:
             logged = _highest_numbers(before.binlog_state)
             known = _highest_numbers(f"{before.binlog_state},{before.replica_position}")
             search = _Search(Piece(start, _MAX_EVENTS), probed, logged, known, dict(known), end, old is stored)
-        if search is not None:
-            search.end, search.applied = end, _highest_numbers(after.replica_position)
-            search.has_shared_domain = len(old.channels) > len({domain for domain, _ in search.applied})
-            search.writers = _find_unfiltered_writers(old, new)
-            self._search = None if search.is_complete else search
+        self._search = None if search is None else _extend(search, old, new)
 
     def choose_piece(self, reading: Instance) -> Piece | None:
         """Return the piece to list next, or None if there is no search. A reset of the binary log ends the search."""
@@ -228,6 +245,30 @@ class LogGaps:
         self._start, self._position = self._position, instance.binlog_position
         has_trace = self._has_gap and not instance.skip_trace and instance.process == self._process
         return altered(instance, skip_trace=f"{instance.process}/{GAP_IN_LOG}") if has_trace else instance
+
+
+def _begin_at_previous_file(replica: Instance) -> _Search | None:
+    """Return the search for a replica without an earlier reading, or None if it needs none."""
+    end = replica.binlog_position
+    if replica.mariadb_gtid_state is None or end is None or not _is_logging_replica(replica):
+        return None
+    if has_run_for(replica, _RECENT_START) or end.file_number <= 1:
+        return None
+    piece = Piece(_start_of_file(end, files_later=-1), _MAX_EVENTS)
+    search = _Search(
+        piece, _start_of_file(end), {}, {}, {}, end, ignores_unlisted=True, unknown_replica_id=replica.server_id
+    )
+    return _extend(search, replica, replica)
+
+
+def _extend(search: _Search, old: Instance, new: Instance) -> _Search | None:
+    """Let a search end at the reading `new`. Return it, or None if nothing is left to list."""
+    assert new.binlog_position is not None
+    assert new.mariadb_gtid_state is not None
+    search.end, search.applied = new.binlog_position, _highest_numbers(new.mariadb_gtid_state.replica_position)
+    search.has_shared_domain = len(old.channels) > len({domain for domain, _ in search.applied})
+    search.writers = _find_unfiltered_writers(old, new)
+    return None if search.is_complete else search
 
 
 def _is_logging_replica(server: Instance) -> bool:
@@ -255,13 +296,8 @@ def _has_rotated(earlier: BinlogPosition, later: BinlogPosition) -> bool:
     return (later.files_after(earlier) or 0) > 0
 
 
-def _start_of_file(position: BinlogPosition) -> BinlogPosition:
-    return BinlogPosition(position.file, len(MAGIC))
-
-
-def _start_of_next_file(position: BinlogPosition) -> BinlogPosition:
-    number = position.file.rpartition(".")[2]
-    return BinlogPosition(f"{position.base_name}.{int(number) + 1:06d}", len(MAGIC))
+def _start_of_file(position: BinlogPosition, files_later: int = 0) -> BinlogPosition:
+    return BinlogPosition(f"{position.base_name}.{position.file_number + files_later:06d}", len(MAGIC))
 
 
 def _highest_numbers(gtids: str) -> _Numbers:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any, Final
 
 import pytest
@@ -20,6 +21,7 @@ OTHER_CHANNEL: Final = ReplicationChannel(InstanceKey("db9", 3306), name="other"
 FILTERED: Final = replace(OTHER_CHANNEL, settings=ChannelSettings(filters=ReplicationFilters(ignore_domain_ids=(7,))))
 OLD: Final = Instance(
     InstanceKey("db2", 3306),
+    server_id=2,
     process=1,
     read_only=True,
     log_replica_updates=True,
@@ -153,17 +155,64 @@ def test_stored_trace_survives_a_restart_of_the_node(new: Instance, expected: st
     assert search(gaps, Log(), new) == expected
 
 
-@pytest.mark.xfail(strict=True, reason="without an earlier reading, the binary log is not searched; see limits.md")
-def test_gap_is_found_after_the_node_has_lost_its_store() -> None:
-    log, gaps = Log("[] 0-1-11 0-1-13", "[0-1-13]"), LogGaps()
-    gaps.begin_after_restart(Instance(OLD.key), new := restarted(OLD, log, "0-1-13"))
-    assert search(gaps, log, new) == "2/gap"
+@pytest.mark.parametrize(
+    ("files", "applied", "expected"),
+    [
+        pytest.param(["[] 0-1-11 0-1-13", "[0-1-13]"], "0-1-13", "2/gap", id="in the middle"),
+        pytest.param(["[0-1-10] 0-1-12", "[0-1-12]"], "0-1-12", "2/gap", id="the first"),
+        pytest.param(["[] 0-1-11", "[0-1-11]"], "0-1-12", "2/gap", id="the last"),
+        pytest.param(["[] 0-1-11", "[0-1-11] 0-1-13"], "0-1-13", "2/gap", id="the last, and it has continued"),
+        pytest.param(["[] 0-1-11 0-3-12", "[0-1-11,0-3-12] 0-1-13"], "0-1-13", "", id="complete"),
+        pytest.param([None, "[0-1-12] 0-1-13"], "0-1-13", "", id="purged"),
+        pytest.param([None, None], "0-1-13", "", id="no privilege"),
+        pytest.param(["[] 0-2-1", "[0-2-1]"], "0-1-900", "", id="provisioned"),
+        pytest.param(["[] 0-2-1", "[0-2-1] 0-1-901"], "0-1-901", "", id="provisioned, and it has continued"),
+        pytest.param(["[] 0-2-1 0-2-901 0-1-901", "[0-2-901,0-1-901]"], "0-1-901", "", id="it has written first"),
+    ],
+)
+def test_unknown_replica_is_searched_from_its_previous_file(
+    files: list[str | None], applied: str, expected: str
+) -> None:
+    log, gaps = Log(*files), LogGaps()
+    gaps.begin_after_restart(Instance(OLD.key), new := restarted(OLD, log, applied))
+    assert search(gaps, log, new) == expected
 
 
-def test_stored_reading_of_another_server_is_ignored() -> None:
-    log, gaps = Log("[] 0-1-12", "[0-1-12]"), LogGaps(replace(OLD, server_uuid="other"))
+@pytest.mark.parametrize(("logged", "expected"), [("0-1-11 0-1-13", "2/gap"), ("0-1-12 0-1-13", "")])
+@pytest.mark.parametrize("file", ["binlog.000001", "binlog.000007"])
+def test_replica_at_the_address_of_another_server_is_unknown(file: str, logged: str, expected: str) -> None:
+    other = replace(OLD, server_id=3, binlog_position=BinlogPosition(file, 5))
+    log, gaps = Log(f"[0-1-11] {logged}", "[0-1-13]"), probed(other, other)
+    gaps.begin_after_restart(other, new := restarted(OLD, log, "0-1-13"))
+    assert search(gaps, log, new) == expected
+
+
+@pytest.mark.parametrize(
+    "facts",
+    [
+        {"uptime": timedelta(days=1)},
+        {"binlog_position": BinlogPosition("binlog.000001", 5)},
+        {"log_replica_updates": False},
+        {"channels": (FILTERED,)},
+        {"mariadb_gtid_state": None},
+    ],
+    ids=["no recent start", "no previous file", "no logged transactions", "filtered", "MySQL"],
+)
+def test_unknown_replica_is_not_searched_needlessly(facts: dict[str, Any]) -> None:
+    gaps = LogGaps()
+    gaps.begin_after_restart(Instance(OLD.key), replace(OLD, **facts))
+    assert not gaps.is_searching
+
+
+@pytest.mark.parametrize(
+    ("facts", "expected"),
+    [({"server_id": 3}, ""), ({"server_uuid": "other"}, "2/gap")],
+    ids=["another server", "an identity from another endpoint"],
+)
+def test_stored_reading_is_matched_by_the_server_id(facts: dict[str, Any], expected: str) -> None:
+    log, gaps = Log("[] 0-1-12", "[0-1-12]"), LogGaps(replace(OLD, **facts))
     gaps.begin_after_restart(Instance(OLD.key), new := restarted(OLD, log, "0-1-12"))
-    assert search(gaps, log, new) == ""
+    assert search(gaps, log, new) == expected
 
 
 @pytest.mark.parametrize(
