@@ -207,7 +207,7 @@ class LogGaps:
         stored, self._stored = self._stored, None
         if stored is not None and stored.server_id == new.server_id:
             old, self._process, self._has_gap = stored, stored.process, stored.skip_trace.endswith(GAP_IN_LOG)
-        if old.mariadb_gtid_state is None or old.server_id != new.server_id:  # Two servers can swap their addresses.
+        if old.mariadb_gtid_state is None:  # Also if another server has got the address: the session resets `old`.
             self._search, self._position = _begin_at_previous_file(new), None
             self._process, self._has_gap = new.process, False
             return

@@ -179,11 +179,10 @@ def test_unknown_replica_is_searched_from_its_previous_file(
 
 
 @pytest.mark.parametrize(("logged", "expected"), [("0-1-11 0-1-13", "2/gap"), ("0-1-12 0-1-13", "")])
-@pytest.mark.parametrize("file", ["binlog.000001", "binlog.000007"])
-def test_replica_at_the_address_of_another_server_is_unknown(file: str, logged: str, expected: str) -> None:
-    other = replace(OLD, server_id=3, binlog_position=BinlogPosition(file, 5))
+def test_replica_at_the_address_of_another_server_is_unknown(logged: str, expected: str) -> None:
+    other = replace(OLD, server_id=3, binlog_position=BinlogPosition("binlog.000007", 5))
     log, gaps = Log(f"[0-1-11] {logged}", "[0-1-13]"), probed(other, other)
-    gaps.begin_after_restart(other, new := restarted(OLD, log, "0-1-13"))
+    gaps.begin_after_restart(Instance(OLD.key), new := restarted(OLD, log, "0-1-13"))
     assert search(gaps, log, new) == expected
 
 
