@@ -9,6 +9,7 @@ import pytest
 from primacy.recovery.v1 import health_pb2, planned_work_pb2
 
 from lab.topology import InstanceSpec
+from services.shared.runtime.clock import until_tick_s
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
@@ -61,6 +62,27 @@ def test_roll_upgrades_with_one_switchover_and_no_alarm(flavor: Flavor, policy: 
         assert health_of(fleet).last_promotion.HasField("outage")
 
     run(script, topology, policy, flavor, node_count=1)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+@pytest.mark.parametrize("victim", [0, 2], ids=["primary", "replica"])
+def test_roll_stops_after_a_crash_that_analysis_has_not_reported_yet(flavor: Flavor, victim: int) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, serviced = fleet.clusters[0], list[str]()
+
+        async def crash(key: InstanceKey) -> None:
+            serviced.append(key.host)
+            if len(serviced) == 1:
+                await asyncio.sleep(3 + until_tick_s(1) + 0.05)  # Just after a review of the conditions.
+                cluster.members[victim].kill()
+                fleet.checker.on_fault()
+                await asyncio.sleep(0.3)
+
+        problem = await fleet.workstation.roll(cluster.cluster_id, crash)
+        assert serviced == ["r1.dc2"]
+        assert "no further server is drained" in problem
+
+    run(script, THREE, flavor=flavor, node_count=1)
 
 
 def test_only_one_of_two_simultaneous_drains_gets_the_last_acknowledging_replica() -> None:

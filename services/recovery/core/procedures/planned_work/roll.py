@@ -15,6 +15,7 @@ from datetime import timedelta
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
+from services.recovery.core.cluster.situation import describe_unreachable
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import Roll
 from services.recovery.core.procedures.planned_work import upgrades
@@ -77,6 +78,7 @@ def advance_roll(context: JobContext, options: RollOptions) -> Move | None:
         return _store_current_server(context, replace(roll, remaining=()), None) if roll.remaining else None
     if (
         move := _require_health(context)
+        or _wait_for_responses(context, roll)
         or wait_for_acknowledgers(context)
         or _check_finished_servers(context, members, options)
     ):
@@ -228,6 +230,18 @@ def _require_health(context: JobContext) -> Waiting | None:
     if not context.conditions:
         return Waiting(f"{context.record.alias} has not been analysed yet")
     return Waiting(problems[0].evidence) if problems else None
+
+
+def _wait_for_responses(context: JobContext, roll: Roll) -> Waiting | None:
+    """Wait while a server of the roll does not respond, until it returns or `_require_health` refuses.
+
+    Analysis reviews the conditions once a second, and a crash with its failover fits between two reviews. The work
+    must not run on a crashed server: MySQL cannot be upgraded before its crash recovery.
+    """
+    for server in _sort_for_roll(context, map(context.server, (*roll.finished, *roll.remaining))):
+        if not _is_excused(context, server) and (reason := describe_unreachable(server)):
+            return Waiting(f"{server.key} {reason}")
+    return None
 
 
 def _join_keys(endpoints: Iterable[InstanceKey]) -> str:
