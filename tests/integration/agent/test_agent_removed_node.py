@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import getpass
 import json
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -83,10 +84,12 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
 
 
 async def join(agent: Agent, server: LabInstance, node: Host) -> None:
-    token, variables = await node.invite("--agent", server.host), {FILE_VARIABLE: str(agent.directory / "agent.toml")}
+    token, file = await node.invite("--agent", server.host), agent.directory / "agent.toml"
     options = ("--token", token, "--data-dir", str(agent.directory), "--port", str(server.port))
-    done = await primacy("agent", "join", str(node.address), *options, environment=variables)
+    done = await primacy("agent", "join", str(node.address), *options, environment={FILE_VARIABLE: str(file)})
     assert done.code == 0, done
+    port = f"port = {server.port}"
+    file.write_text(file.read_text().replace(port, f'{port}\nuser = "{getpass.getuser()}"'))
 
 
 def state_of(agent: Agent) -> Any:
@@ -143,7 +146,7 @@ async def test_agents_refuse_a_removed_node(
 
         # The drop-in and the agent of the other host learn of it from the other nodes.
         r.kill()
-        assert "the thief has decided" not in await absent.before_start(r.port)
+        assert "it has the role `replica`" in await absent.before_start(r.port)
         await r.start()
         absent.start()
         await await_nodes(absent, second, third)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import getpass
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
@@ -176,7 +177,10 @@ async def test_commits_do_not_wait_for_a_replica_that_catches_up(lab: Lab, tmp_p
 async def test_failover_loses_nothing_and_the_pair_heals(
     lab: Lab, tmp_path: Path, flavor: Flavor, vanishes: bool
 ) -> None:
-    async with pair_of(lab, tmp_path, flavor) as pair, agent_of(pair.suite, tmp_path, *pair.fleet) as agent:
+    async with (
+        pair_of(lab, tmp_path, flavor) as pair,
+        agent_of(pair.suite, tmp_path, *pair.fleet, user=getpass.getuser()) as agent,
+    ):
         primary, replica = pair.fleet
         with pair.writing(timeout_s=1) as writer:
             await pair.commits(writer)
@@ -194,7 +198,8 @@ async def test_failover_loses_nothing_and_the_pair_heals(
                 primary.reappear()
             if flavor is Flavor.MARIADB:
                 agent.start()
-                await agent.before_start(primary.port)
+                outcome = await agent.before_start(primary.port)
+                assert "rewound by" in outcome or "the primary has all its transactions" in outcome, outcome
             await primary.start()
             async with supervised(primary):
                 await pair.until(pair.is_in_sync)
