@@ -1,0 +1,68 @@
+"""A declared pair of co-primaries stays a pair when the host of the writer loses its power."""
+
+from __future__ import annotations
+
+import pytest
+
+from lab import Flavor
+from lab.eventually import eventually
+from lab.sites import Layout, OptionFile, SemiSync, install_world
+from lab.sites.node import Api
+from tests.integration.suite.test_suite_installed_world import await_health
+
+pytestmark = pytest.mark.timeout(600)
+
+
+class ChannelStopped(Exception):
+    """The new primary would not replicate from its partner again."""
+
+
+_START_IS_KILLED = pytest.mark.xfail(
+    strict=True,
+    raises=ChannelStopped,
+    reason="START REPLICA waits behind the stop of the IO thread, and the next step of the failover kills it",
+)
+
+
+@pytest.mark.parametrize(
+    "flavor",
+    [
+        pytest.param(Flavor.MYSQL, id="mysql", marks=[pytest.mark.mysql, _START_IS_KILLED]),
+        pytest.param(Flavor.MARIADB, id="mariadb", marks=pytest.mark.mariadb),
+    ],
+)
+async def test_new_primary_keeps_its_channel_from_a_vanished_partner(flavor: Flavor) -> None:
+    layout = Layout(
+        "pair",
+        "p@dc1 -> r1@dc2",
+        flavor,
+        semi_sync=SemiSync.DEFAULT_TIMEOUT,
+        option_file=OptionFile.ALL_READ_ONLY,
+        stock_channels=True,
+        co_primary="r1",
+        partner_domain=2,
+        node_sites=("dc3",),
+    )
+    # Without writes, the promotion need not wait for the applier, and finds the IO thread still stopping.
+    async with install_world(layout, applications=False) as world:
+        primary, partner = world.servers
+        await world.require(f"cluster partner set {partner} --reason test")
+        await await_health(world)
+
+        async def has_failover_ended() -> bool:
+            recoveries = await world.call(Api.recoveries)
+            return any(recovery.epoch and recovery.HasField("end_time") for recovery in recoveries)
+
+        async def have_statements_ended() -> bool:
+            statements = (session["Info"] or "" for session in await partner.sql("SHOW PROCESSLIST"))
+            return not any("STOP " in statement or "START " in statement for statement in statements)
+
+        with world.silenced(primary.host):
+            await primary.kill()
+            await eventually(has_failover_ended, within=90)
+            await eventually(have_statements_ended, within=90)
+            channels = await partner.sql("SHOW REPLICA STATUS")
+
+    states = [value for channel in channels for column, value in channel.items() if column.endswith("_IO_Running")]
+    if states != ["Connecting"]:
+        raise ChannelStopped(states)
