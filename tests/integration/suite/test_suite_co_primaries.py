@@ -17,21 +17,23 @@ class ChannelStopped(Exception):
     """The new primary would not replicate from its partner again."""
 
 
-_START_IS_KILLED = pytest.mark.xfail(
+_START_IS_LOST = pytest.mark.xfail(
     strict=True,
     raises=ChannelStopped,
-    reason="START REPLICA waits behind the stop of the IO thread, and the next step of the failover kills it",
+    reason="the promotion sends START REPLICA while the IO thread is still stopping",
 )
 
 
 @pytest.mark.parametrize(
     "flavor",
     [
-        pytest.param(Flavor.MYSQL, id="mysql", marks=[pytest.mark.mysql, _START_IS_KILLED]),
+        pytest.param(Flavor.MYSQL, id="mysql", marks=pytest.mark.mysql),
         pytest.param(Flavor.MARIADB, id="mariadb", marks=pytest.mark.mariadb),
     ],
 )
-async def test_new_primary_keeps_its_channel_from_a_vanished_partner(flavor: Flavor) -> None:
+async def test_new_primary_keeps_its_channel_from_a_vanished_partner(
+    flavor: Flavor, request: pytest.FixtureRequest
+) -> None:
     layout = Layout(
         "pair",
         "p@dc1 -> r1@dc2",
@@ -46,6 +48,8 @@ async def test_new_primary_keeps_its_channel_from_a_vanished_partner(flavor: Fla
     # Without writes, the promotion need not wait for the applier, and finds the IO thread still stopping.
     async with install_world(layout, applications=False) as world:
         primary, partner = world.servers
+        if not partner.mariadb or partner.distribution.numbers >= (11, 4, 0):  # 10.11 stops that thread at once.
+            request.applymarker(_START_IS_LOST)
         await world.require(f"cluster partner set {partner} --reason test")
         await await_health(world)
 
