@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import select
 import socket
 import threading
 from collections.abc import Iterator
@@ -20,6 +21,7 @@ from services.recovery.execute.mysql.adapter import MysqlExecutor, MysqlSession
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.slots import IdleSessions
 from services.shared.mysql.connect import ConnectionSettings
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from tests.support.mysql_stand_in import mysql_stand_in
 from tests.support.recovery.fakes import FakeLease
@@ -67,18 +69,24 @@ async def test_hung_primary_is_waited_for_once_and_not_again_by_its_fence() -> N
     with socket.create_server(("127.0.0.1", 0)) as hung:  # The kernel takes connections, and nobody answers them.
         hung.setblocking(False)
         failed = primary(key=InstanceKey("127.0.0.1", hung.getsockname()[1]))
-        executor.prepare(failed, (), 7)
+        await connect_ahead(executor, failed, hung)
         command = FenceCommand(Step(1, StepKind.FENCE, failed.key), RECOVERY, failed, urgent=True)
         for attempts in (1, 1):  # The first one was made ahead; a later fence makes its own.
             result = await executor.execute(command, FakeLease(7).guard())
             assert (result.state, result.dead) == (StepState.FAILED, True)
             assert "not reached" in result.error
             assert len(list(connections(hung))) == attempts
-        executor.prepare(failed, (), 7)
+        await connect_ahead(executor, failed, hung)
         beside = replace(command, urgent=False)  # It woke up a moment ago, and may be busy.
         await executor.execute(beside, FakeLease(7).guard())
         assert len(list(connections(hung))) == 2
     executor.stop()
+
+
+async def connect_ahead(executor: MysqlExecutor, failed: Instance, server: socket.socket) -> None:
+    """Return once the attempt has begun. In a recovery, it has the time of the registration for that."""
+    executor.prepare(failed, (), 7)
+    await eventually(lambda: bool(select.select([server], [], [], 0)[0]), within=10)
 
 
 def connections(server: socket.socket) -> Iterator[socket.socket]:
