@@ -33,7 +33,10 @@ from services.shared.runtime.config.nodes import Service
 from tests.support.release_stores import STORES
 
 _WITHIN_S: Final = 180
-_PREVIOUS: Final = STORES / re.findall(r"^## (\S+)", (REPOSITORY / "CHANGELOG.md").read_text(), re.MULTILINE)[1]
+_RELEASES: Final = re.findall(r"^## ((\d+\.\d+)\.\d+)", (REPOSITORY / "CHANGELOG.md").read_text(), re.MULTILINE)
+"""Each version with its minor version, newest first."""
+_PREVIOUS: Final = STORES / next(version for version, minor in _RELEASES if minor != _RELEASES[0][1])
+"""The last release of the previous minor version. A patch release has no new group version to test."""
 
 
 @pytest.fixture
