@@ -66,7 +66,9 @@ def promote(work: Work[PromoteCommand]) -> StepResult:
     began = monotonic_s()
     if state.channels and not in_pair:
         work.remember_account(state.channels[0].name)
-    is_stopping = not in_pair and any(_is_stopping(work, channel) for channel in state.channels)
+    # A later step can remove a channel, or start a frozen one. It cannot re-point that of a co-primary.
+    only_starts = work.command.recovery.kind.begins_with_freeze and list(map(type, rest)) == [StartReplica]
+    is_stopping = (not in_pair or only_starts) and any(_is_stopping(work, channel) for channel in state.channels)
     is_postponed = not (in_pair or is_stopping) and _do_commits_wait_for_repoints(work, state)
     problem = "its IO thread has not stopped yet" if is_stopping else ""
     if not (is_stopping or is_postponed):
@@ -74,7 +76,7 @@ def promote(work: Work[PromoteCommand]) -> StepResult:
     reading = apply_all(writable if problem or in_pair or is_postponed else (*writable, *rest), state)
     outcome = ("writable" if opens else "promoted, with writes closed") + (f"; but {problem}" if problem else "")
     result = _with_events(work, PromoteResult(work.number, StepState.DONE, outcome, reading=reading))
-    return replace(result, since=timedelta(seconds=monotonic_s() - began))
+    return replace(result, since=timedelta(seconds=monotonic_s() - began), is_start_left=in_pair and is_stopping)
 
 
 def _do_commits_wait_for_repoints(work: AnyWork, state: Instance) -> bool:
@@ -88,7 +90,7 @@ def _do_commits_wait_for_repoints(work: AnyWork, state: Instance) -> bool:
 
 
 def _is_stopping(work: AnyWork, channel: ReplicationChannel) -> bool:
-    """Return whether a stop would wait for an IO thread that connects to a silent host; a later step removes it.
+    """Return whether a stop would wait for an IO thread that connects to a silent host, and a start would be lost.
 
     A frozen semi-synchronous thread of MariaDB connects once more before it ends, and is shown as running meanwhile.
     """

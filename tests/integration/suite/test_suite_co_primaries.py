@@ -13,17 +13,6 @@ from tests.integration.suite.test_suite_installed_world import await_health
 pytestmark = pytest.mark.timeout(600)
 
 
-class ChannelStopped(Exception):
-    """The new primary would not replicate from its partner again."""
-
-
-_START_IS_LOST = pytest.mark.xfail(
-    strict=True,
-    raises=ChannelStopped,
-    reason="the promotion sends START REPLICA while the IO thread is still stopping",
-)
-
-
 @pytest.mark.parametrize(
     "flavor",
     [
@@ -31,9 +20,7 @@ _START_IS_LOST = pytest.mark.xfail(
         pytest.param(Flavor.MARIADB, id="mariadb", marks=pytest.mark.mariadb),
     ],
 )
-async def test_new_primary_keeps_its_channel_from_a_vanished_partner(
-    flavor: Flavor, request: pytest.FixtureRequest
-) -> None:
+async def test_new_primary_keeps_its_channel_from_a_vanished_partner(flavor: Flavor) -> None:
     layout = Layout(
         "pair",
         "p@dc1 -> r1@dc2",
@@ -48,8 +35,6 @@ async def test_new_primary_keeps_its_channel_from_a_vanished_partner(
     # Without writes, the promotion need not wait for the applier, and finds the IO thread still stopping.
     async with install_world(layout, applications=False) as world:
         primary, partner = world.servers
-        if not partner.mariadb or partner.distribution.numbers >= (11, 4, 0):  # 10.11 stops that thread at once.
-            request.applymarker(_START_IS_LOST)
         await world.require(f"cluster partner set {partner} --reason test")
         await await_health(world)
 
@@ -68,5 +53,4 @@ async def test_new_primary_keeps_its_channel_from_a_vanished_partner(
             channels = await partner.sql("SHOW REPLICA STATUS")
 
     states = [value for channel in channels for column, value in channel.items() if column.endswith("_IO_Running")]
-    if states != ["Connecting"]:
-        raise ChannelStopped(states)
+    assert states == ["Connecting"]

@@ -30,6 +30,8 @@ from services.recovery.core.model.operations import (
     ResetReplica,
     SetReadOnly,
     SetSemiSync,
+    StartReplica,
+    StopReplica,
     Threads,
     build_undo,
     dialect_of,
@@ -441,6 +443,7 @@ def complete_promotion(run: Run, promote_result: StepResult | None) -> Procedure
     yield from _degrade_if_alone(run)
 
     yield from _complete_steps(run, list(_plan_remaining_steps(run, promote_result)))
+    yield from _start_partner_channel(run, promote_result)
     if promote_result is not None or run.cluster.may_import(run.successor):
         yield from _complete_steps(run, upstreams)
 
@@ -471,6 +474,26 @@ def complete_promotion(run: Run, promote_result: StepResult | None) -> Procedure
     if not (verify_result.done or (isinstance(verify_result, DifferenceResult) and verify_result.can_commit)):
         return None
     return verify_result.transfer_time if isinstance(verify_result, VerifyResult) else timedelta()
+
+
+def _start_partner_channel(run: Run, promote_result: StepResult | None) -> Procedure[None]:
+    """Start a co-primary's channel from its failed partner, unless the promotion is known to have done that.
+
+    Example: the partner's host has vanished, so the frozen IO thread needs seconds to stop. MariaDB ignores a start
+    meanwhile. On MySQL it waits, until the next step kills it. So this step first waits with a stop of its own.
+
+    A resumed recovery does not know what the promotion has left. It sends no stop, which could outlast the step if the
+    thread was started already.
+    """
+    promote = run.recovery.last_step(StepKind.PROMOTE)
+    assert promote is not None
+    is_left = promote_result.is_start_left if isinstance(promote_result, PromoteResult) else None
+    if promote.source is None or is_left is False or not run.recovery.kind.begins_with_freeze:
+        return
+    for start in promote.get_operations(StartReplica):
+        operations = (StopReplica(Threads.IO, start.channel), start) if is_left else (start,)
+        step = make_step(run.successor, StepKind.RECONNECT, operations, source=promote.source)
+        yield from _complete_steps(run, [step])
 
 
 def _release_waiting_commits(run: Run) -> Procedure[None]:
