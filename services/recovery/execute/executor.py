@@ -188,18 +188,22 @@ class StepExecutor:
         )
 
     def prepare(self, failed: Instance, replicas: Sequence[Instance], token: int) -> None:
-        # Slots are taken now: a thread that gets to one after its release must not open a session that is never closed.
         connection = self._settings.connection if failed.stalled else self._fence_connection
-        self._fences.submit(self._open_ahead, self._slot(failed.key), failed.key, connection, token)
+        self._begin_opening(self._fences, failed.key, connection, token)
         for replica in replicas:
             if (idle := self._idle.take(replica.key, token)) is not None:
                 if failed.reading.last_check_valid:  # Without an outage there is time for a login with new privileges.
                     idle.close()
                 else:
                     self._keep(idle)
-            slot = self._slot(replica.key)
-            slot.in_overflow = len(replicas) > self._settings.server_threads
-            self._pool_of(replica.key).submit(self._open_ahead, slot, replica.key, self._settings.connection, token)
+            self._slot(replica.key).in_overflow = len(replicas) > self._settings.server_threads
+            self._begin_opening(self._pool_of(replica.key), replica.key, self._settings.connection, token)
+
+    def _begin_opening(self, pool: Threads, key: InstanceKey, settings: ConnectionSettings, token: int) -> None:
+        # The slot is taken now: a thread that gets to it after its release must not open a session that stays open.
+        slot = self._slot(key)
+        slot.is_opening_ahead = True
+        pool.submit(self._open_ahead, slot, key, settings, token)
 
     def _pool_of(self, key: InstanceKey) -> Threads:
         slot = self._slots.get(key)
@@ -276,6 +280,8 @@ class StepExecutor:
 
     def _open_ahead(self, slot: SessionSlot, key: InstanceKey, settings: ConnectionSettings, token: int) -> None:
         with slot.use():
+            if not slot.is_opening_ahead:  # Its timeout would count for a later fence, when the server may be back.
+                return
             try:
                 slot.get(token, partial(self._adapter.session, key, token, settings)).take_if_free()
             except (MysqlError, LeaseLost) as error:
@@ -330,7 +336,7 @@ class StepExecutor:
 
         limit.begin(abort)
         with slot.use():
-            silence, slot.silence = slot.silence, None
+            silence, slot.silence, slot.is_opening_ahead = slot.silence, None, False
             if _is_waited_for(command) and silence is not None:
                 return _unreached(command, silence, sent, problem)
             try:

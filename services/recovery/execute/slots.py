@@ -30,6 +30,8 @@ class SessionSlot(ExclusiveResource):
         """Whether its primary has so many replicas that they have their own threads."""
         self.silence: ServerTimeout | None = None
         """Result of the attempt to open it in advance if the server hangs: the fence need not wait for that again."""
+        self.is_opening_ahead = False
+        """Whether a thread was told to open it in advance, and no step has come first."""
         self.is_interrupted = False
         """Whether it was released for a fence: its step fails, and the recovery continues."""
 

@@ -7,17 +7,20 @@ import contextlib
 import select
 import socket
 import threading
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
+from typing import Any
 
 from lab.eventually import eventually
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.steps.fence import FenceCommand
 from services.recovery.core.steps.rebuild import CopyCommand
-from services.recovery.execute.mysql.adapter import MysqlExecutor, MysqlSession
+from services.recovery.execute.executor import StepExecutor
+from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlExecutor, MysqlSession
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.slots import IdleSessions
 from services.shared.mysql.connect import ConnectionSettings
@@ -81,6 +84,42 @@ async def test_hung_primary_is_waited_for_once_and_not_again_by_its_fence() -> N
         await executor.execute(beside, FakeLease(7).guard())
         assert len(list(connections(hung))) == 2
     executor.stop()
+
+
+class LateFirstCall(ThreadPoolExecutor):
+    """Keeps its first call in `late`, like a thread that gets no processor."""
+
+    late: Callable[[], object] | None = None
+
+    def submit(self, call: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Future[Any]:
+        if self.late is not None:
+            return super().submit(call, *arguments, **keywords)
+        self.late = partial(call, *arguments, **keywords)
+        return Future()
+
+
+async def test_fence_that_overtakes_the_attempt_in_advance_leaves_the_next_fence_its_own() -> None:
+    fences, settings = LateFirstCall(), ExecutorSettings(ConnectionSettings("u", "p"))
+
+    class StarvedAdapter(MysqlAdapter):
+        def threads(self, name: str, most: int, started: int = 0) -> Any:
+            return fences if name == "fences" else super().threads(name, most, started)
+
+    executor = StepExecutor(settings, StarvedAdapter(settings))
+    with socket.create_server(("127.0.0.1", 0)) as hung, contextlib.ExitStack() as cleanup:
+        cleanup.callback(executor.stop)
+        hung.setblocking(False)
+        failed = primary(key=InstanceKey("127.0.0.1", hung.getsockname()[1]))
+        command = FenceCommand(Step(1, StepKind.FENCE, failed.key), RECOVERY, failed, urgent=True)
+        executor.prepare(failed, (), 7)
+        await executor.execute(command, FakeLease(7).guard())
+        assert fences.late is not None
+        await asyncio.to_thread(fences.late)
+        assert list(connections(hung))
+
+        await executor.execute(command, FakeLease(7).guard())
+
+        assert len(list(connections(hung))) == 1
 
 
 async def connect_ahead(executor: MysqlExecutor, failed: Instance, server: socket.socket) -> None:
