@@ -48,7 +48,8 @@ def promote(work: Work[PromoteCommand]) -> StepResult:
     if opens and settled and state.read_only is False and not state.super_read_only:
         work.send_all(switches)
         admit_writes(work)
-        return _with_events(work, PromoteResult(work.number, StepState.DONE, "it was already writable"))
+        result = PromoteResult(work.number, StepState.DONE, "it was already writable", is_start_left=in_pair)
+        return _with_events(work, result)
     # The guards have judged its former process. Without a channel, an earlier attempt has already promoted it.
     if state.channels and has_restarted(work.instance, state) and not flushes_each_commit(work.instance):
         return work.failed("it has just restarted, and may have lost transactions: it does not flush each commit")

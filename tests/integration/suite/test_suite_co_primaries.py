@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import signal
+
 import pytest
 
 from lab import Flavor
 from lab.eventually import eventually
-from lab.sites import Layout, OptionFile, SemiSync, install_world
+from lab.sites import SITES, Layout, OptionFile, SemiSync, install_world
 from lab.sites.node import Api
 from tests.integration.suite.test_suite_installed_world import await_health
 
@@ -20,7 +22,8 @@ pytestmark = pytest.mark.timeout(600)
         pytest.param(Flavor.MARIADB, id="mariadb", marks=pytest.mark.mariadb),
     ],
 )
-async def test_new_primary_keeps_its_channel_from_a_vanished_partner(flavor: Flavor) -> None:
+@pytest.mark.parametrize("leader_dies", [False, True], ids=["one-node", "leader-dies"])
+async def test_new_primary_keeps_its_channel_from_a_vanished_partner(flavor: Flavor, leader_dies: bool) -> None:
     layout = Layout(
         "pair",
         "p@dc1 -> r1@dc2",
@@ -30,13 +33,17 @@ async def test_new_primary_keeps_its_channel_from_a_vanished_partner(flavor: Fla
         stock_channels=True,
         co_primary="r1",
         partner_domain=2,
-        node_sites=("dc3",),
+        node_sites=SITES if leader_dies else ("dc3",),
     )
     # Without writes, the promotion need not wait for the applier, and finds the IO thread still stopping.
     async with install_world(layout, applications=False) as world:
         primary, partner = world.servers
         await world.require(f"cluster partner set {partner} --reason test")
         await await_health(world)
+        (leader,) = [node for node in world.nodes if await node.api.leads()]
+
+        async def is_promoted() -> bool:
+            return not (await partner.sql("SELECT @@read_only + 0 AS value"))[0]["value"]
 
         async def has_failover_ended() -> bool:
             recoveries = await world.call(Api.recoveries)
@@ -48,6 +55,10 @@ async def test_new_primary_keeps_its_channel_from_a_vanished_partner(flavor: Fla
 
         with world.silenced(primary.host):
             await primary.kill()
+            if leader_dies:
+                await eventually(is_promoted, within=90)
+                world.down.add(leader)
+                leader.signal(signal.SIGKILL)
             await eventually(has_failover_ended, within=90)
             await eventually(have_statements_ended, within=90)
             channels = await partner.sql("SHOW REPLICA STATUS")

@@ -480,20 +480,20 @@ def _start_partner_channel(run: Run, promote_result: StepResult | None) -> Proce
     """Start a co-primary's channel from its failed partner, unless the promotion is known to have done that.
 
     Example: the partner's host has vanished, so the frozen IO thread needs seconds to stop. MariaDB ignores a start
-    meanwhile. On MySQL it waits, until the next step kills it. So this step first waits with a stop of its own.
-
-    A resumed recovery does not know what the promotion has left. It sends no stop, which could outlast the step if the
-    thread was started already.
+    meanwhile. On MySQL it waits, until the next step kills it. So this step first waits with a stop of its own, and is
+    repeated if that takes long. A resumed recovery does the same, because it does not know what the promotion has left.
     """
     promote = run.recovery.last_step(StepKind.PROMOTE)
     assert promote is not None
-    is_left = promote_result.is_start_left if isinstance(promote_result, PromoteResult) else None
-    if promote.source is None or is_left is False or not run.recovery.kind.begins_with_freeze:
+    is_left = not isinstance(promote_result, PromoteResult) or promote_result.is_start_left
+    if promote.source is None or not is_left or not run.recovery.kind.begins_with_freeze:
         return
     for start in promote.get_operations(StartReplica):
-        operations = (StopReplica(Threads.IO, start.channel), start) if is_left else (start,)
+        operations = StopReplica(Threads.IO, start.channel), start
         step = make_step(run.successor, StepKind.RECONNECT, operations, source=promote.source)
-        yield from _complete_steps(run, [step])
+        for _ in range(_MAX_STOP_ATTEMPTS):
+            if run.is_done(step.kind, step.instance) or not (yield from execute(step)).remaining:
+                break
 
 
 def _release_waiting_commits(run: Run) -> Procedure[None]:

@@ -62,7 +62,7 @@ class PromoteResult(StepResult):
         since: Time from when the server became writable to the end of the step. None if it was already writable.
         events_left: Some scheduled events are still disabled. A later step enables them, with more time or a new
             session.
-        is_start_left: The channel of a co-primary was still stopping, so a later step starts it.
+        is_start_left: The channel of a co-primary may still be stopping, so a later step starts it.
     """
 
     since: timedelta | None = None
