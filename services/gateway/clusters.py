@@ -11,7 +11,7 @@ import contextlib
 import enum
 import logging
 from collections.abc import Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, timedelta
 from typing import Final
 
 import grpc
@@ -211,7 +211,7 @@ class ClusterFollower:
         snapshot = await self._read()
         contact_at, tolerated = self._directory.leader_contact_at, timedelta(seconds=self._tolerated_s())
         snapshot_time = snapshot.snapshot_time.ToDatetime(UTC)
-        lost_before = datetime.min.replace(tzinfo=UTC)
+        lost_before = None
         if contact_at is not None:
             lost_before = snapshot_time - timedelta(seconds=monotonic_s() - contact_at) - tolerated
         grace = self._grace()

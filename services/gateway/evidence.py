@@ -74,7 +74,7 @@ def evidence_about(
     *,
     max_age: timedelta,
     grace: timedelta,
-    lost_before: datetime,
+    lost_before: datetime | None,
 ) -> Evidence:
     """Return what the readings of its cluster show about a primary.
 
@@ -83,13 +83,18 @@ def evidence_about(
         grace: How long a possible successor may miss its probes before that is a reason for doubt.
         lost_before: A server that has not responded since before this time failed independently of the quorum. It is
             ignored, provided that another replica still receives from the primary; otherwise its grace begins then.
+            None = this node has had no leader since its start.
     """
     members, now = snapshot.instances, snapshot.snapshot_time.ToDatetime(UTC)
+    # A node in a third site may never reach a server. That is no sign of a partition, so it counts like a stopped node.
+    if all(_was_lost(member, lost_before) for member in members):
+        return Evidence()
+    lost_before = lost_before or datetime.min.replace(tzinfo=UTC)
     successors = _find_possible_successors(primary, members)
     if not successors:
         return Evidence(followed_time=now)
     fresh = [member for member in members if _missed_time(member) is None and now - _seen_time(member) <= max_age]
-    watched = [member for member in successors if (_missed_time(member) or now) >= lost_before]
+    watched = [member for member in successors if not _was_lost(member, lost_before)]
     for member in watched:
         if member in fresh and _is_promoted(member):
             return Evidence(f"{plain(member.endpoint)} accepts writes and has no source")
@@ -137,6 +142,12 @@ def _seen_time(member: topology_pb2.Instance) -> datetime:
 
 def _missed_time(member: topology_pb2.Instance) -> datetime | None:
     return member.reading.first_missed_time.ToDatetime(UTC) if member.reading.HasField("first_missed_time") else None
+
+
+def _was_lost(member: topology_pb2.Instance, before: datetime | None) -> bool:
+    """Return whether a member has missed every probe since before a time; with None, since any time."""
+    missed_time = _missed_time(member)
+    return missed_time is not None and (before is None or missed_time < before)
 
 
 def _names(member: topology_pb2.Instance) -> set[str]:

@@ -112,6 +112,25 @@ def test_grace_period_of_a_replica_that_failed_earlier_begins_with_the_loss_of_t
     assert evidence_of(server("a", silent_s=600), grace_s=50).doubt
 
 
+@pytest.mark.parametrize(
+    ("primary_silent_s", "replica_silent_s", "lost_before", "is_doubted"),
+    [
+        pytest.param(60, 60, NOW - 50 * SECOND, False, id="out-of-reach-before-the-leader-was-lost"),
+        pytest.param(60, 60, None, False, id="out-of-reach-after-a-restart"),
+        pytest.param(40, 40, NOW - 50 * SECOND, True, id="lost-with-the-leader"),
+        pytest.param(60, 40, NOW - 50 * SECOND, True, id="primary-failed-earlier"),
+        pytest.param(0, 60, None, True, id="restart-next-to-the-primary"),
+    ],
+)
+def test_node_that_has_long_reached_no_server_has_no_evidence(
+    primary_silent_s: int, replica_silent_s: int, lost_before: datetime | None, is_doubted: bool
+) -> None:
+    snapshot = pb.TopologySnapshot(instances=[server("p", "", primary_silent_s), server("a", "p", replica_silent_s)])
+    snapshot.snapshot_time.FromDatetime(NOW)
+    evidence = evidence_about(PRIMARY, snapshot, max_age=4 * SECOND, grace=timedelta(), lost_before=lost_before)
+    assert (bool(evidence.doubt), evidence.followed_time) == (is_doubted, None)
+
+
 def test_evidence_is_as_old_as_its_oldest_reading() -> None:
     assert evidence_of(overdue(server("a"), 3), server("b")).followed_time == NOW - 3 * SECOND
 
