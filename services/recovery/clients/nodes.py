@@ -162,6 +162,8 @@ class GroupWatch:
         self._behind_since: tuple[datetime, float] | None = None
         """Since when a peer has read more servers than this node, also in monotonic time."""
         self._cut_off: reach.CutOff | None = None
+        self._may_lead = True
+        """As last known; False for a node with preference 0."""
 
     def view(self) -> group.GroupView:
         peers = {member.name: self._reports.get(member.name) for member in self._members}
@@ -213,8 +215,12 @@ class GroupWatch:
         return group.should_transfer_leadership(self._host_problems, peers)
 
     @property
-    def _may_lead(self) -> bool:
-        return group.may_lead(self._node.name, self._status)
+    def _is_blind_voter(self) -> bool:
+        """Whether this node only votes, and reads no server. That is normal, so no peer needs to confirm it."""
+        state = self._node.state
+        if self._may_lead or state.leadership.local:
+            return False
+        return bool(state.snapshot.instances) and not reach.reads_any_server(state.snapshot)
 
     def responding_peers(self) -> list[node_report_pb2_grpc.NodeReportServiceAsyncStub]:
         return [
@@ -231,8 +237,8 @@ class GroupWatch:
         of_readings = self._cut_off_problem() or blindness
         if self._cut_off is not None or self._lacks_disk_space:  # That is why the member is not ready.
             of_member = [cause for cause in of_member if cause.reason != "member-not-ready"]
-        if self._cut_off is not None:
-            of_readings = of_readings if self._may_lead else None
+        if not self._may_lead and (self._cut_off is not None or self._is_blind_voter):
+            of_readings = None
         return node_report_pb2.NodeReport(
             node=node.name,
             version=self._version,
@@ -256,7 +262,10 @@ class GroupWatch:
         )
 
     def _blindness(self) -> Condition | None:
-        if self._cut_off is not None and not self._cut_off.cluster_ids:  # Its readings would show a false outage.
+        # The readings of a node that reaches no server would show a false outage.
+        if self._is_blind_voter:
+            return reach.report_blind_voter(self._node.name)
+        if self._cut_off is not None and not self._cut_off.cluster_ids:
             return self._cut_off_problem()
         return group.why_blind(self._node.name, self._feeds.services_down, self._node.state.staleness)
 
@@ -317,6 +326,7 @@ class GroupWatch:
         status = self._status = await _or_none(consensus.GetStatus(consensus_pb2.GetStatusRequest(), timeout=_CALL_S))
         if status is not None:
             self._members = [member for member in status.members if member.member_id != status.member.member_id]
+            self._may_lead = group.may_lead(self._node.name, status)
 
     async def read_reports(self) -> None:
         await asyncio.gather(*map(self._read_report, self._members))

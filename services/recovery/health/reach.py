@@ -46,9 +46,12 @@ def measure_reach(snapshot: TopologySnapshot, records: Iterable[ClusterRecord]) 
         record for record in records if all(server.reading.has_failed for server in _list_members(snapshot, record))
     )
     return Reach(
-        reads_servers=not all(server.reading.has_failed for server in snapshot.instances.values()),
-        unread_cluster_ids=sorted(record.cluster_id for record in unread),
+        reads_servers=reads_any_server(snapshot), unread_cluster_ids=sorted(record.cluster_id for record in unread)
     )
+
+
+def reads_any_server(snapshot: TopologySnapshot) -> bool:
+    return not all(server.reading.has_failed for server in snapshot.instances.values())
 
 
 def find_cut_off(own_reach: Reach, peers: Iterable[NodeReport]) -> CutOff | None:
@@ -90,6 +93,11 @@ def report_cut_off(node: str, cut_off: CutOff, records: Mapping[str, ClusterReco
         f"if it should only vote, run `primacy node update {node} --preference 0`"
     )
     return build_problem(Condition.TYPE_MONITORED, NODE_CUT_OFF, evidence, advice)
+
+
+def report_blind_voter(node: str) -> Condition:
+    evidence = f"{node} only votes, and cannot probe any server"
+    return build_problem(Condition.TYPE_MONITORED, NODE_CUT_OFF, evidence, "run `primacy status` on another node")
 
 
 def _list_members(snapshot: TopologySnapshot, record: ClusterRecord) -> Iterable[Instance]:

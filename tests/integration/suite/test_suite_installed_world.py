@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import re
 import signal
 import socket
+import time
 from dataclasses import replace
+from functools import partial
 
 import pytest
+from primacy.recovery.v1.health_pb2 import Story
 
 from lab import Flavor
 from lab.eventually import eventually
 from lab.sites import CLUSTER, Environment, Layout, Naming, OptionFile, Server, World, install_world
 from lab.sites.node import NodeUnavailable
+from lab.sites.server import PORT
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -110,6 +115,48 @@ async def test_third_node_that_reaches_no_server_is_healthy_and_completes_the_qu
         world.nodes[0].signal(signal.SIGKILL)
         await first.kill()
         await await_writes_on(world, second)
+
+
+@pytest.mark.parametrize(
+    "flavor", [pytest.param(Flavor.MYSQL, marks=MYSQL), pytest.param(Flavor.MARIADB, marks=MARIADB)]
+)
+async def test_third_node_that_reaches_no_server_stops_no_writes_and_reports_no_outage_when_left_alone(
+    flavor: Flavor,
+) -> None:
+    layout = replace(pair(flavor), node_sites=("dc1", "dc2", "dc3"))
+    async with install_world(layout, applications=False) as world:
+        *others, witness = world.nodes
+        await world.require("node update dc3 --preference 0")
+        await world.start_applications(["dc1"])
+        await await_health(world)
+        false_alarms, errors = set[str](), world.ledger.errors
+        errors.clear()  # The application has started before HAProxy.
+
+        async def has_written_after(end_time: float) -> bool:
+            with contextlib.suppress(NodeUnavailable):
+                story = (await witness.api.cluster_health()).story
+                if story.writes == Story.WRITES_FAIL:
+                    false_alarms.add(story.now)
+            return bool(errors) or world.ledger.writes[-1].send_time > end_time
+
+        async def assert_writes_for(duration_s: float) -> None:
+            await eventually(partial(has_written_after, time.time() + duration_s), within=90)
+            assert (errors, false_alarms) == ([], set())
+
+        with world.network.blocked(witness.address, PORT):  # Only now, so that it knows the topology.
+            await assert_writes_for(8)  # Servers that go silent together with the leader look like a partition.
+            for node in others:
+                node.signal(signal.SIGKILL)
+            await assert_writes_for(12)
+
+            witness.signal(signal.SIGKILL)
+            witness.start()
+            await assert_writes_for(12)
+
+            for node in others:
+                node.start()
+            await assert_writes_for(12)
+            await await_health(world)
 
 
 @MYSQL
