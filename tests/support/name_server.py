@@ -32,7 +32,7 @@ class Response(enum.IntEnum):
 
 
 class NameServer(asyncio.DatagramProtocol):
-    """Responds to a name as `faults` has it for its first label."""
+    """Responds to a name as `faults` has it for that name, or else for its first label."""
 
     def __init__(self) -> None:
         self.faults: dict[str, Response] = {}
@@ -42,7 +42,11 @@ class NameServer(asyncio.DatagramProtocol):
 
     def datagram_received(self, data: bytes, addr: Any) -> None:
         question = data[_HEADER_BYTES : data.index(0, _HEADER_BYTES) + 5]
-        response = self.faults.get(question[1 : 1 + question[0]].decode(), Response.NOERROR)
+        labels, offset = [], 0
+        while length := question[offset]:
+            labels.append(question[offset + 1 : offset + 1 + length].decode())
+            offset += 1 + length
+        response = self.faults.get(".".join(labels), self.faults.get(labels[0], Response.NOERROR))
         if response is not Response.NONE:
             count = int(response is Response.NOERROR and question[-4:-2] == _TYPE_A)
             header = data[:2] + struct.pack("!5H", 0x8180 | response, 1, count, 0, 0)

@@ -20,6 +20,9 @@ from services.shared.topology.key import InstanceKey
 Addresses = Sequence[tuple[socket.AddressFamily, Any]]
 
 _SLOW_LOOKUP_S: Final = 0.05
+_MIN_QUERY_TIMEOUT_S: Final = 0.9
+"""A lookup that took this long may have given up on a query, so its "unknown name" proves nothing. For example, if the
+query for `db1.example.net` times out, after about a second at the least, glibc returns the response for `db1`."""
 _FIRST_LOOKUP_SHARE: Final = 0.3
 """The part of a timeout in which DNS is preferred to a stored address, at which the server may no longer be."""
 _NEXT_ATTEMPT_S: Final = 0.35
@@ -178,9 +181,11 @@ class AddressCache:
             addresses = self._look_up(key)
         except OSError as error:
             with self._lock:
-                if error.errno != socket.EAI_AGAIN and key in self._last:
+                is_prompt = self._clock_s() - self._pending[key].start_s < _MIN_QUERY_TIMEOUT_S
+                is_deleted = error.errno != socket.EAI_AGAIN and is_prompt
+                if is_deleted and key in self._last:
                     self._deleted[key] = *self._last.pop(key), ACCEPTED_ATTEMPTS
-                elif error.errno != socket.EAI_AGAIN:
+                elif is_deleted:
                     self._deleted.setdefault(key, ((), 0.0, 0))
                 self._pending.pop(key).set_exception(error)
         else:

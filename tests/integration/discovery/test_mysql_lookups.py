@@ -1,0 +1,55 @@
+"""What the address cache makes of the results of glibc's resolver. Runs this module in a network of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from lab.errors import MissingPrerequisite
+from lab.sites.programs import program
+from services.shared.mysql.tcp import AddressCache
+from services.shared.topology.key import InstanceKey
+from tests.support.name_server import Response, name_server
+
+UNSHARE = "unshare", "--mount", "--net"
+KEY = InstanceKey("db", 3306)
+MODULE = "tests.integration.discovery.test_mysql_lookups"
+
+
+async def look_up_after_fault(directory: Path, response: Response) -> str:
+    """Let `db.test` get a response, and the bare name NXDOMAIN; then look the name up while DNS hangs."""
+    os.environ["LOCALDOMAIN"] = "test"
+    async with name_server(directory, "timeout:1 attempts:1") as dns:
+        cache = AddressCache()
+        addresses = await asyncio.to_thread(cache.resolve, KEY, timeout_s=30, max_age_s=600)
+        dns.faults = {"db.test": response, "db": Response.NXDOMAIN}
+        assert not await asyncio.to_thread(cache.lookup_hangs, KEY, timeout_s=30)
+        dns.faults = {"db": Response.NONE}
+        try:
+            assert await asyncio.to_thread(cache.resolve, KEY, timeout_s=30, max_age_s=600) == addresses
+        except socket.gaierror:
+            return "deleted"
+        return "kept"
+
+
+@pytest.mark.parametrize(
+    ("response", "expected"), [(Response.NONE, "kept"), (Response.SERVFAIL, "kept"), (Response.NXDOMAIN, "deleted")]
+)
+def test_short_name_counts_as_deleted_only_if_its_search_domain_says_so(
+    tmp_path: Path, response: Response, expected: str
+) -> None:
+    if subprocess.run((*UNSHARE, *program("ip"), "link"), capture_output=True, check=False).returncode:
+        raise MissingPrerequisite("only root can create namespaces")
+    command = *UNSHARE, sys.executable, "-m", MODULE, str(tmp_path), response.name
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.stdout.strip() == expected, result.stderr
+
+
+if __name__ == "__main__":
+    print(asyncio.run(look_up_after_fault(Path(sys.argv[1]), Response[sys.argv[2]])))
