@@ -8,11 +8,13 @@ import os
 import socket
 import struct
 import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, Final
 
+from lab.errors import MissingPrerequisite
 from lab.sites.programs import program, run
 
 ADDRESS: Final = "10.9.0.1"
@@ -51,6 +53,14 @@ class NameServer(asyncio.DatagramProtocol):
             count = int(response is Response.NOERROR and question[-4:-2] == _TYPE_A)
             header = data[:2] + struct.pack("!5H", 0x8180 | response, 1, count, 0, 0)
             self._transport.sendto(header + question + _RECORD * count, addr)
+
+
+def require_isolated_python() -> tuple[str, ...]:
+    """Return the command that runs Python in a network and mounts of its own, or raise `MissingPrerequisite`."""
+    unshare = "unshare", "--mount", "--net"
+    if subprocess.run((*unshare, *program("ip"), "link"), capture_output=True, check=False).returncode:
+        raise MissingPrerequisite("only root can create namespaces")
+    return *unshare, sys.executable
 
 
 def _configure(directory: Path, options: str) -> None:

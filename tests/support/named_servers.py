@@ -16,12 +16,10 @@ from pathlib import Path
 from typing import Final
 
 from lab import Flavor, Fleet, Lab, LabInstance
-from lab.errors import MissingPrerequisite
 from lab.sites.programs import program, run
-from tests.support.name_server import NameServer, name_server
+from tests.support.name_server import NameServer, name_server, require_isolated_python
 
 PORT: Final = 3306
-_UNSHARE: Final = "unshare", "--mount", "--net"
 
 
 class NamedServers:
@@ -80,12 +78,11 @@ async def run_with_names(
     scenario: Callable[..., Awaitable[None]], lab: Lab, directory: Path, flavor: Flavor, *arguments: str
 ) -> None:
     """Call a module's function with `NamedServers` and further arguments, in another process; assert its success."""
-    if (await asyncio.to_thread(subprocess.run, (*_UNSHARE, *program("ip"), "link"), capture_output=True)).returncode:
-        raise MissingPrerequisite("only root can create namespaces")
+    python = require_isolated_python()
     await (await lab.deploy("p", flavor=flavor)).primary.shutdown()  # A download needs the machine's network.
     module = ".".join(Path(scenario.__code__.co_filename).relative_to(Path(__file__).parents[2]).with_suffix("").parts)
-    command = sys.executable, "-m", __name__, module, scenario.__name__, str(directory), flavor.name, *arguments
-    result = await asyncio.to_thread(subprocess.run, (*_UNSHARE, *command), capture_output=True, text=True)
+    command = *python, "-m", __name__, module, scenario.__name__, str(directory), flavor.name, *arguments
+    result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
     assert not result.returncode, result.stderr
 
 

@@ -11,13 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from lab.errors import MissingPrerequisite
-from lab.sites.programs import program
 from services.shared.mysql.tcp import AddressCache
 from services.shared.topology.key import InstanceKey
-from tests.support.name_server import Response, name_server
+from tests.support.name_server import Response, name_server, require_isolated_python
 
-UNSHARE = "unshare", "--mount", "--net"
 KEY = InstanceKey("db", 3306)
 MODULE = "tests.integration.discovery.test_mysql_lookups"
 
@@ -44,9 +41,8 @@ async def look_up_after_fault(directory: Path, response: Response) -> str:
 def test_short_name_counts_as_deleted_only_if_its_search_domain_says_so(
     tmp_path: Path, response: Response, expected: str
 ) -> None:
-    if subprocess.run((*UNSHARE, *program("ip"), "link"), capture_output=True, check=False).returncode:
-        raise MissingPrerequisite("only root can create namespaces")
-    command = *UNSHARE, sys.executable, "-m", MODULE, str(tmp_path), response.name
+    python = require_isolated_python()
+    command = *python, "-m", MODULE, str(tmp_path), response.name
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert result.stdout.strip() == expected, result.stderr
 

@@ -10,14 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from lab.errors import MissingPrerequisite
 from lab.eventually import eventually
 from lab.haproxy import OLDEST, SOURCE, HaProxy, haproxy_program
-from lab.sites.programs import program
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
-from tests.support.name_server import ADDRESS, Response, name_server
+from tests.support.name_server import ADDRESS, Response, name_server, require_isolated_python
 
-UNSHARE = "unshare", "--mount", "--net"
 SOURCES = {"2.6": OLDEST, "3": SOURCE}
 
 
@@ -49,12 +46,11 @@ async def find_node(directory: Path, version: str, case: str) -> None:
 @pytest.mark.parametrize("version", SOURCES)
 @pytest.mark.parametrize("case", ["dns", "no-name-server", "unreachable-name-server"])
 def test_name_of_a_node_is_resolved_again(version: str, case: str) -> None:
-    if subprocess.run((*UNSHARE, *program("ip"), "link"), capture_output=True, check=False).returncode:
-        raise MissingPrerequisite("only root can create namespaces")
+    python = require_isolated_python()
     haproxy_program(SOURCES[version])  # A download needs the machine's network.
     with tempfile.TemporaryDirectory(prefix="primacy-lab-") as directory:  # `tmp_path` is too long for a socket.
         module = "tests.integration.gateway.test_gateway_haproxy_names"
-        command = *UNSHARE, sys.executable, "-m", module, directory, version, case
+        command = *python, "-m", module, directory, version, case
         result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert not result.returncode, result.stderr
 

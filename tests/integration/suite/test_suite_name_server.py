@@ -11,14 +11,11 @@ import grpc
 import pytest
 
 from lab import Flavor, Lab
-from lab.errors import MissingPrerequisite
 from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, suite_of
-from lab.sites.programs import program
-from tests.support.name_server import ADDRESS, Response, name_server
+from tests.support.name_server import ADDRESS, Response, name_server, require_isolated_python
 
 pytestmark = [pytest.mark.mariadb, pytest.mark.timeout(400)]
-UNSHARE = "unshare", "--mount", "--net"
 NO_END = "timeout:30 attempts:5"
 """The limits of glibc. A lookup that hangs outlasts the waits of the test."""
 
@@ -87,11 +84,10 @@ async def fail_over(directory: Path, response: Response, source_host: str, names
 async def test_failover_needs_no_name_server(
     lab: Lab, tmp_path: Path, response: Response, source_host: str, names: str
 ) -> None:
-    if (await asyncio.to_thread(subprocess.run, (*UNSHARE, *program("ip"), "link"), capture_output=True)).returncode:
-        raise MissingPrerequisite("only root can create namespaces")
+    python = require_isolated_python()
     await lab.deploy("p", flavor=Flavor.MARIADB)  # A download needs the machine's network.
     module = "tests.integration.suite.test_suite_name_server"
-    command = *UNSHARE, sys.executable, "-m", module, str(tmp_path), response.name, source_host, names
+    command = *python, "-m", module, str(tmp_path), response.name, source_host, names
     result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
     assert "promoted" in result.stdout, result.stderr
     if result.returncode:
