@@ -254,6 +254,8 @@ class _Reader:
             self._writes = ReadOnlyWrites()
             seen = self._with_state_at_start(server, seen) if has_restarted(last, seen) else seen
             self._log_gaps.begin_after_restart(last, seen)
+        if self._log_gaps.needs_log_sizes:
+            self._log_gaps.record_log_sizes(rows.log_sizes(server))
         while piece := self._log_gaps.choose_piece(seen):
             self._log_gaps.record_piece(rows.log_piece(server, *piece))
         seen = self._log_gaps.with_skip_trace(seen)

@@ -469,6 +469,9 @@ class Session:
     def _search_log_gaps(self, connection: MysqlConnection, replica: Instance, depth: ProbeDepth) -> None:
         """List pieces of a restarted replica's binary log for a fifth of the probe's time; a burst lists only one."""
         end_time = self._begin_time + self._settings.read_timeout / 5
+        if self._log_gaps.needs_log_sizes and not self._hanging:
+            logs = self._run(connection, {"binlog_sizes": "SHOW BINARY LOGS"})
+            self._log_gaps.record_log_sizes(logs.get("binlog_sizes", ()))
         while connection.is_open and not self._hanging and (piece := self._log_gaps.choose_piece(replica)):
             events = None
             try:

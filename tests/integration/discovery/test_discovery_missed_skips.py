@@ -1,14 +1,16 @@
-"""Known faults: a MariaDB replica skips a transaction and restarts, and leaves no trace that a probe finds."""
+"""A MariaDB replica skips a transaction and restarts before its first probe. The xfails are known faults."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import closing
 from datetime import timedelta
+from typing import Final
 
 import pytest
 
-from lab import Lab
+from lab import Fleet, Lab, LabInstance
+from services.discovery.core.detectors.log_gaps import MIN_SEARCHED_BYTES
 from services.discovery.core.model import ProbeDepth
 from services.discovery.probe.session import Session
 from services.shared.mysql.connect import ConnectionSettings
@@ -17,6 +19,14 @@ from services.shared.runtime.system import RealSystem
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
+
+pytestmark = pytest.mark.mariadb
+FLUSH: Final = "FLUSH LOCAL BINARY LOGS"
+FILL_LOG: Final = (
+    "CREATE TABLE app.filler (content LONGBLOB)",
+    "SET SESSION binlog_format = 'ROW'",
+    f"INSERT INTO app.filler VALUES (REPEAT('x', {MIN_SEARCHED_BYTES}))",
+)
 
 
 class SkipMissed(Exception):
@@ -27,51 +37,70 @@ def missed(reason: str) -> pytest.MarkDecorator:
     return pytest.mark.xfail(strict=True, raises=SkipMissed, reason=reason)
 
 
-@pytest.mark.mariadb
-@pytest.mark.parametrize(
-    ("options", "statements"),
-    [
-        pytest.param((), (), id="found"),
-        pytest.param(
-            ("--log-slave-updates=OFF",),
-            (),
-            id="not-logged",
-            marks=missed("without log_slave_updates, a skip leaves no gap"),
-        ),
-        pytest.param(
-            (),
-            ("FLUSH LOCAL BINARY LOGS",),
-            id="in-an-older-file",
-            marks=missed("without an earlier reading, only the last two files are searched"),
-        ),
-    ],
-)
-async def test_first_probe_finds_a_skip_before_a_restart(
-    lab: Lab, options: tuple[str, ...], statements: tuple[str, ...]
-) -> None:
-    primary, replica = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+async def restart(replica: LabInstance, *options: str) -> None:
+    await replica.shutdown()
+    await replica.start(*options)
+
+
+async def replicate(fleet: Fleet, *row_ids: int) -> None:
+    primary, _ = fleet
+    await primary.execute(*(f"INSERT INTO app.writes (id) VALUES ({row_id})" for row_id in row_ids))
+    await fleet.caught_up(within=30)
+
+
+async def deploy_with_skip(lab: Lab, *options: str) -> Fleet:
+    _, replica = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+    await restart(replica, *options)
+    await replicate(fleet, 1)
+    await replica.execute("STOP SLAVE", "SET GLOBAL sql_slave_skip_counter = 1", "START SLAVE")
+    await replicate(fleet, 2, 3)
+    assert not await replica.query("SELECT id FROM app.writes WHERE id = 2")
+    return fleet
+
+
+async def probe_skip_trace(replica: LabInstance) -> str:
+    """Return the trace that a node without an earlier reading finds."""
     account = replica.credentials.reader
     settings = ConnectionSettings(account.user, account.password, read_timeout=timedelta(seconds=30))
-
-    async def replicate(*row_ids: int) -> None:
-        await primary.execute(*(f"INSERT INTO app.writes (id) VALUES ({row_id})" for row_id in row_ids))
-        await fleet.caught_up(within=30)
-
-    async def restart() -> None:
-        await replica.shutdown()
-        await replica.start(*options)
-
-    await restart()
-    await replicate(1)
-    await replica.execute("STOP SLAVE", "SET GLOBAL sql_slave_skip_counter = 1", "START SLAVE")
-    await replicate(2, 3)
-    assert not await replica.query("SELECT id FROM app.writes WHERE id = 2")
-    await replica.execute(*statements)
-    await restart()
-
     with closing(Session(InstanceKey.parse(replica.endpoint), settings, RealSystem(), Columns())) as session:
         session.begin()
         reading = await asyncio.to_thread(session.read, ProbeDepth.FULL)
     assert isinstance(reading.outcome, Instance), reading
-    if not reading.outcome.skip_trace:
+    return reading.outcome.skip_trace
+
+
+@pytest.mark.parametrize("flush_count", [0, 1, 3])
+async def test_first_probe_finds_a_skip_before_a_restart(lab: Lab, flush_count: int) -> None:
+    _, replica = await deploy_with_skip(lab)
+    await replica.execute(*[FLUSH] * flush_count)
+    await restart(replica)
+    assert await probe_skip_trace(replica)
+
+
+@pytest.mark.parametrize("has_skipped", [True, False])
+async def test_first_probe_after_a_crash_loop_tells_whether_a_replica_has_skipped(lab: Lab, has_skipped: bool) -> None:
+    _, replica = fleet = await (deploy_with_skip(lab) if has_skipped else lab.deploy("p -> r", flavor=Flavor.MARIADB))
+    for row_id in (4, 5, 6):
+        await replicate(fleet, row_id)
+        replica.kill()
+        await replica.start()
+    assert bool(await probe_skip_trace(replica)) is has_skipped
+
+
+@missed("without log_slave_updates, a skip leaves no gap")
+async def test_first_probe_finds_a_skip_that_was_not_logged(lab: Lab) -> None:
+    _, replica = await deploy_with_skip(lab, "--log-slave-updates=OFF")
+    await restart(replica, "--log-slave-updates=OFF")
+    if not await probe_skip_trace(replica):
+        raise SkipMissed
+
+
+@missed("without an earlier reading, only the end of the log is searched")
+async def test_first_probe_finds_a_skip_before_a_long_file(lab: Lab) -> None:
+    primary, replica = fleet = await deploy_with_skip(lab)
+    await replica.execute(FLUSH)
+    await primary.execute(*FILL_LOG)
+    await fleet.caught_up(within=30)
+    await restart(replica)
+    if not await probe_skip_trace(replica):
         raise SkipMissed

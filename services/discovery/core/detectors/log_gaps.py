@@ -12,7 +12,8 @@ The log is listed in pieces, if necessary by several probes. Transactions that c
 If this node has restarted as well, the search begins at its stored reading. That reading may be days old, and files
 are purged in such a time. So only a gap among the listed transactions counts then.
 
-Without any earlier reading, as for a replica at a new address, the search begins with the file before the present one.
+Without any earlier reading, as for a replica at a new address, the search begins with the file before the present one,
+or with an earlier file if that one is short: each start in a crash loop and each `FLUSH LOGS` begins a new file.
 """
 
 from __future__ import annotations
@@ -37,6 +38,9 @@ MAX_PIECES: Final = 1_500
 """About 600,000 small transactions. A replica that has logged more since its last probe counts as having a gap."""
 _RECENT_START: Final = timedelta(hours=1)
 """An unknown replica with a longer uptime is not searched. Otherwise a new node would list up to 1 GB on each one."""
+MIN_SEARCHED_BYTES: Final = 1 << 20
+"""The search of an unknown replica covers at least this much of the log before the present file: about 3,000 small
+transactions. A search of all files would report each repaired skip again whenever the replica gets a new address."""
 
 _Numbers = dict[tuple[int, int], int]
 """The highest sequence number for each GTID domain and server ID."""
@@ -71,6 +75,7 @@ class _Search:
         writers: Only transactions with these server IDs are checked; None = all.
         has_seen_file_start: No transaction after `known` can precede the listed ones.
         unknown_replica_id: The server ID of a replica without an earlier reading, otherwise None.
+        needs_log_sizes: `piece` may still move to an earlier file.
     """
 
     piece: Piece
@@ -86,6 +91,7 @@ class _Search:
     piece_count: int = 0
     has_seen_file_start: bool = False
     unknown_replica_id: int | None = None
+    needs_log_sizes: bool = False
 
     @property
     def is_complete(self) -> bool:
@@ -228,6 +234,22 @@ class LogGaps:
             search = _Search(Piece(start, _MAX_EVENTS), probed, logged, known, dict(known), end, old is stored)
         self._search = None if search is None else _extend(search, old, new)
 
+    @property
+    def needs_log_sizes(self) -> bool:
+        """Whether the search of an unknown replica has not chosen its first file yet."""
+        return self._search is not None and self._search.needs_log_sizes
+
+    def record_log_sizes(self, log_rows: Rows) -> None:
+        """Choose the first file from the rows of `SHOW BINARY LOGS`, oldest first. Without rows, it is the previous."""
+        assert self._search is not None
+        search, byte_count = self._search, 0
+        search.needs_log_sizes = False
+        for row in reversed(log_rows):
+            start = BinlogPosition(str(row["Log_name"]), len(MAGIC))
+            if byte_count < MIN_SEARCHED_BYTES and _has_rotated(start, search.probed):
+                search.piece = Piece(start, _MAX_EVENTS)
+                byte_count += int(row["File_size"])
+
     def choose_piece(self, reading: Instance) -> Piece | None:
         """Return the piece to list next, or None if there is no search. A reset of the binary log ends the search."""
         if self._search is not None and reading.binlog_position and self._search.end.follows(reading.binlog_position):
@@ -255,9 +277,8 @@ def _begin_at_previous_file(replica: Instance) -> _Search | None:
     if has_run_for(replica, _RECENT_START) or end.file_number <= 1:
         return None
     piece = Piece(_start_of_file(end, files_later=-1), _MAX_EVENTS)
-    search = _Search(
-        piece, _start_of_file(end), {}, {}, {}, end, ignores_unlisted=True, unknown_replica_id=replica.server_id
-    )
+    search = _Search(piece, _start_of_file(end), {}, {}, {}, end, ignores_unlisted=True)
+    search.unknown_replica_id, search.needs_log_sizes = replica.server_id, True
     return _extend(search, replica, replica)
 
 

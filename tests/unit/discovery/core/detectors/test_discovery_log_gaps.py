@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import pytest
 
-from services.discovery.core.detectors.log_gaps import MAX_PIECES, LogGaps, Piece
+from services.discovery.core.detectors.log_gaps import MAX_PIECES, MIN_SEARCHED_BYTES, LogGaps, Piece
 from services.discovery.core.probes.replica_reports import Row, Rows
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationChannel, ReplicationFilters
 from services.shared.topology.instance import Instance
@@ -175,6 +175,26 @@ def test_unknown_replica_is_searched_from_its_previous_file(
 ) -> None:
     log, gaps = Log(*files), LogGaps()
     gaps.begin_after_restart(Instance(OLD.key), new := restarted(OLD, log, applied))
+    assert search(gaps, log, new) == expected
+
+
+@pytest.mark.parametrize(
+    ("sizes", "expected"),
+    [
+        pytest.param([900, 400, 400, 400], "2/gap", id="a crash loop"),
+        pytest.param([1 << 30, 400, MIN_SEARCHED_BYTES - 401, 400], "2/gap", id="a full file before short ones"),
+        pytest.param([900, 400, 400, 1 << 30], "2/gap", id="the present file does not count"),
+        pytest.param([900, 400, MIN_SEARCHED_BYTES - 400, 400], "", id="the gap is too old"),
+        pytest.param([], "", id="the files cannot be listed"),
+    ],
+)
+def test_search_of_an_unknown_replica_begins_before_short_files(sizes: list[int], expected: str) -> None:
+    log, gaps = Log("[] 0-1-11 0-1-13", "[0-1-13]", "[0-1-13] 0-1-14", "[0-1-14]"), LogGaps()
+    gaps.begin_after_restart(Instance(OLD.key), new := restarted(OLD, log, "0-1-14"))
+    assert gaps.needs_log_sizes
+    gaps.record_log_sizes(
+        [{"Log_name": f"binlog.{number:06d}", "File_size": size} for number, size in enumerate(sizes, 2)]
+    )
     assert search(gaps, log, new) == expected
 
 
