@@ -146,6 +146,33 @@ async def test_commits_pause_without_an_error_if_the_replica_hangs_or_dies(
         await pair.until(pair.is_in_sync)
 
 
+async def test_commits_pause_only_once_if_a_replica_restarts_with_a_broken_applier(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    """The option file lacks semi-sync, and on MariaDB a restart of the IO thread would delete the relay log."""
+    variable = f"rpl_semi_sync_{'slave' if flavor is Flavor.MARIADB else 'replica'}_enabled"
+    conflict = "INSERT INTO app.writes (id) VALUES (7)"
+    async with pair_of(lab, tmp_path, flavor) as pair:
+        primary, replica = pair.fleet
+        unprotect = ("SET GLOBAL super_read_only = OFF",) if flavor is Flavor.MYSQL else ()
+        await replica.execute(*unprotect, "SET sql_log_bin = 0", conflict)
+        await primary.execute(conflict)
+        with pair.writing() as writer:
+            await pair.commits(writer)
+            replica.kill()
+            await pair.until(pair.is_degraded)
+            await replica.start(f"--{variable}=OFF")
+            await pair.until(lambda: replica.query(f"SELECT 1 FROM DUAL WHERE @@{variable}"))
+            count = writer.count
+            await pair.until(lambda: writer.count > count + 100)
+
+            repair = "SET sql_log_bin = 0", "DELETE FROM app.writes WHERE id = 7", "START REPLICA SQL_THREAD"
+            await replica.execute(*unprotect, *repair)
+            await pair.until(lambda: waits_for_replica(primary))
+            await pair.commits(writer)
+        assert sum(pause_s > 4 for pause_s in pauses_s(writer)) == 1
+
+
 async def test_commits_do_not_wait_for_a_replica_that_catches_up(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with pair_of(lab, tmp_path, flavor) as pair:
         primary, replica = pair.fleet

@@ -283,7 +283,7 @@ def _replica_semi_sync_step(replica: Instance, goal: SetSemiSync) -> Step:
     """Return the step that gives a replica its goal, with a restart of its IO thread if that is safe now.
 
     The IO thread reads the setting only when it starts. So a replica may still acknowledge although the setting is off,
-    and then needs the restart too.
+    or not yet although it is on, and then needs the restart too.
     """
     semi_sync, purpose = replica.semi_sync, "acknowledge commits" if goal.replica else "do not acknowledge commits"
     operations = [SetSemiSync(source=False)] if semi_sync.source_enabled and goal.source is False else []
@@ -291,10 +291,12 @@ def _replica_semi_sync_step(replica: Instance, goal: SetSemiSync) -> Step:
     can_restart_io = replica.replicating or (
         not dialect_of(replica).mariadb and all(channel.io_state is ThreadState.ON for channel in replica.channels)
     )
+    if goal.replica:
+        needs_restart = semi_sync.replica_enabled and not is_acknowledging(replica)
+    else:
+        needs_restart = semi_sync.replica_status
     # `is` excludes None, which means that the plugin is missing or was not read.
-    if semi_sync.replica_enabled is (not goal.replica) or (
-        can_restart_io and not goal.replica and semi_sync.replica_status
-    ):
+    if semi_sync.replica_enabled is (not goal.replica) or (can_restart_io and needs_restart):
         operations.append(SetSemiSync(replica=goal.replica))
         if can_restart_io:
             start = StartReplica(Threads.IO)

@@ -264,9 +264,15 @@ def imports_asynchronously(cluster: Cluster) -> bool:
 
 
 def is_acknowledging(replica: Instance) -> bool:
-    """Return whether a replica responds, is connected to a source, and has replica-side semi-sync enabled."""
+    """Return whether a replica responds, is connected to a source, and has replica-side semi-sync enabled.
+
+    The IO thread adopts the setting only when it starts. If both threads run, recovery's own reading of the setting
+    allows for that. If the applier is stopped, MariaDB's IO thread cannot be restarted safely, so the setting may be on
+    for hours without effect.
+    """
     receives = any(channel.io_state is ThreadState.ON for channel in replica.channels)
-    return replica.reading.last_check_valid and receives and bool(replica.semi_sync.replica_enabled)
+    is_in_effect = replica.replicating or replica.semi_sync.replica_status is not False
+    return replica.reading.last_check_valid and receives and bool(replica.semi_sync.replica_enabled) and is_in_effect
 
 
 def find_awaited_servers(situation: Situation) -> list[Instance]:

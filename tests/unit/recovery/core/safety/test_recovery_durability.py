@@ -150,6 +150,28 @@ def test_commits_always_have_a_replica_while_the_settings_change() -> None:
 
 
 @pytest.mark.parametrize(
+    ("is_mariadb", "is_adopted", "expected"),
+    [(True, True, [("p", True)]), (True, False, []), (False, True, [("p", True)]), (False, False, [("a", True)])],
+)
+def test_degradation_ends_only_if_the_io_thread_beside_a_stopped_applier_acknowledges(
+    is_mariadb: bool, is_adopted: bool, expected: list[object]
+) -> None:
+    log_end = BinlogPosition("binlog.000001", 500)
+    source = (mariadb_primary if is_mariadb else primary)(reading=READ, semi_sync=OFF, binlog_position=log_end)
+    stopped = (mariadb_replica if is_mariadb else replica)(
+        "a",
+        semi_sync=replace(ON, replica_status=is_adopted),
+        io_state=ThreadState.ON,
+        sql_state=ThreadState.OFF,
+        read_position=log_end,
+    )
+    cluster = in_force("a")
+    assert cluster.record is not None
+    policy, record = replace(cluster.policy, degrade_after=MINUTE), replace(cluster.record, degrade_time=NOW - MINUTE)
+    assert switches(reconciled(replace(cluster, policy=policy, record=record), source, stopped)) == expected
+
+
+@pytest.mark.parametrize(
     ("replicas", "reason"),
     [
         ([], "has no replica"),
