@@ -216,11 +216,12 @@ class GroupWatch:
 
     @property
     def _is_blind_voter(self) -> bool:
-        """Whether this node only votes, and reads no server. That is normal, so no peer needs to confirm it."""
-        state = self._node.state
-        if self._may_lead or state.leadership.local:
-            return False
-        return bool(state.snapshot.instances) and not reach.reads_any_server(state.snapshot)
+        """Whether this node only votes, and reads no server. That is normal, so no peer needs to confirm it.
+
+        It also holds while such a node leads, which it may do for a moment when the quorum returns.
+        """
+        snapshot = self._node.state.snapshot
+        return not self._may_lead and bool(snapshot.instances) and not reach.reads_any_server(snapshot)
 
     def responding_peers(self) -> list[node_report_pb2_grpc.NodeReportServiceAsyncStub]:
         return [
