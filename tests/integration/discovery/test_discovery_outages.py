@@ -12,6 +12,7 @@ import pytest
 
 from lab import Lab, LabInstance
 from lab.eventually import eventually
+from services.discovery.core.detectors.log_gaps import MIN_SEARCHED_BYTES
 from services.discovery.core.model import ProbeDepth, ProbeFailure
 from services.discovery.probe.session import Session
 from services.shared.mysql.binlog import HEADER, Kind
@@ -347,6 +348,9 @@ async def test_first_probe_of_a_replica_tells_a_skip_from_its_provisioning(lab: 
     assert not await replica.query("SELECT id FROM app.writes WHERE id = 5")
     assert await restart_and_read_trace() == GAP_IN_LOG
 
+    # The search goes back past short files, so a long one must follow before the skip is no longer reported.
+    filler = f"INSERT INTO app.filler VALUES (REPEAT('x', {MIN_SEARCHED_BYTES}))"
+    await primary.execute("CREATE TABLE app.filler (content LONGBLOB)", "SET SESSION binlog_format = 'ROW'", filler)
     await replicate(7)
     assert await restart_and_read_trace() == ""
 
