@@ -105,6 +105,14 @@ async def test_replication_account_for_the_replicas_alone_is_reported_with_its_g
 
 
 @MARIADB
+async def test_new_alias_works_in_the_next_command() -> None:
+    async with install_world(replace(pair(Flavor.MARIADB), node_sites=("dc1",)), applications=False) as world:
+        for number, command in enumerate(("preflight", "status", "topology", "switchover --plan") * 2):
+            await world.require(f"cluster name set {world.servers[0]} name{number}")
+            assert "unknown cluster" not in (await world.command(f"{command} name{number}")).err
+
+
+@MARIADB
 async def test_third_node_that_reaches_no_server_is_healthy_and_completes_the_quorum() -> None:
     layout = replace(pair(Flavor.MARIADB), node_sites=("dc1", "dc2", "dc3"))
     async with install_world(layout, Environment(witness=True), applications=False) as world:

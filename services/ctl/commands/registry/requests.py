@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Annotated, Any, TypeVar
 
 import typer
 from google.protobuf.message import Message
+from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import primary_pb2, registry_pb2_grpc
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2
+from primacy.recovery.v1 import health_pb2
 
 from services.ctl.arguments import RequestIdOption, fields_of, names_instance, parse_endpoint, parse_request_id
-from services.ctl.client import DISCOVERY, PRIMARIES, REGISTRY, Method, Suite
+from services.ctl.client import ANALYSIS, DISCOVERY, HEALTH, PRIMARIES, REGISTRY, Call, Method, Suite
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, OptionGroup, command, requester, with_parameters_of
 from services.ctl.text import wrapped
 from services.ctl.views.registry import item_lines, written_line
+
+_ALIAS_WAIT_S, _ALIAS_POLL_S = 3.0, 0.05
 
 InstanceArgument = Annotated[str, typer.Argument(metavar="HOST:PORT")]
 OnlyInstanceArgument = Annotated[str, typer.Argument(metavar="HOST:PORT", help="Default: all.")]
@@ -71,6 +77,8 @@ def item_command(
             asked.update_mask.paths.extend(sorted(named))
         removes = name in ("delete", "end", "forget")
         item = await write(session.suite, method, asked, subject=subject, removes=removes)
+        if isinstance(asked, pb.SetClusterNameRequest) and not asked.force:
+            await _await_alias(session.suite, item.alias)
         session.show(lambda: wrapped([written_line(item, subject, removed=removes)]), item)
 
     async def show(session: CommandSession[Any], *, fresh: bool, subject: str = "", **given: Any) -> None:
@@ -104,6 +112,27 @@ async def write(
             raise
         raise CtlError(f"{error}; use --force to accept it anyway", error.exit_code) from None
     return getattr(response, response.DESCRIPTOR.fields[0].name)
+
+
+async def _await_alias(suite: Suite, alias: str) -> None:
+    """Wait a moment until analysis and recovery know a new alias, so that the next command of a script can use it."""
+    calls: tuple[Call[Any], ...] = (
+        ANALYSIS.call(lambda stub: stub.ListFindings, analysis_pb2.ListFindingsRequest(cluster=alias)),
+        HEALTH.call(lambda stub: stub.GetHealth, health_pb2.GetHealthRequest(cluster=alias)),
+    )
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_ALIAS_WAIT_S):
+            for call in calls:
+                while await _is_not_found(suite, call):  # noqa: ASYNC110 - another process has the state
+                    await asyncio.sleep(_ALIAS_POLL_S)
+
+
+async def _is_not_found(suite: Suite, call: Call[Any]) -> bool:
+    try:
+        await suite.first(call)
+    except CtlError as error:  # The name is stored, so no error here may fail the command.
+        return error.exit_code is Exit.NOT_FOUND
+    return False
 
 
 async def show_list(
