@@ -120,7 +120,8 @@ class Fleet:
 
     async def _declare_standby(self, cluster: Cluster) -> None:
         standby = [server for server in cluster.members if self.world.sites[server.host] == self.scenario.standby_site]
-        await self._set_up(f"cluster name set {cluster.cluster_id} {cluster.name}")
+        # `--force` does not wait for the alias. That wait would shift the races that transcripts record.
+        await self._set_up(f"cluster name set {cluster.cluster_id} {cluster.name} --force")
         await asyncio.sleep(2)  # All members are discovered.
         await self._set_up(f"cluster standby set {standby[0].key} --of {cluster.name} --name dr")
         cluster.subclusters = {server: "dr" if server in standby else cluster.name for server in cluster.members}
