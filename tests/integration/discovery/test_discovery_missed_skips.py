@@ -16,7 +16,7 @@ from services.discovery.probe.session import Session
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.results import Columns
 from services.shared.runtime.system import RealSystem
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import GAP_IN_LOG, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
@@ -73,7 +73,7 @@ async def probe_skip_trace(replica: LabInstance) -> str:
 async def test_first_probe_finds_a_skip_before_a_restart(lab: Lab, flush_count: int) -> None:
     _, replica = await deploy_with_skip(lab)
     await replica.execute(*[FLUSH] * flush_count)
-    await restart(replica)
+    await replica.restart()
     assert await probe_skip_trace(replica)
 
 
@@ -85,6 +85,32 @@ async def test_first_probe_after_a_crash_loop_tells_whether_a_replica_has_skippe
         replica.kill()
         await replica.start()
     assert bool(await probe_skip_trace(replica)) is has_skipped
+
+
+async def test_first_probe_of_a_replica_tells_a_skip_from_its_provisioning(lab: Lab) -> None:
+    primary, replica = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+
+    async def restart_and_read_trace() -> str:
+        await replica.restart()
+        return (await probe_skip_trace(replica)).partition("/")[2]
+
+    for row_id in (1, 2, 3):
+        await replicate(fleet, row_id)
+    # As after the load of a dump, its log has only a transaction of its own, with a number below the replica position.
+    await replica.execute("STOP SLAVE", "RESET MASTER", "SET gtid_seq_no = 1", "FLUSH PRIVILEGES", "START SLAVE")
+    await replicate(fleet, 4)
+    assert await restart_and_read_trace() == ""
+
+    await replica.execute("STOP SLAVE", "SET GLOBAL sql_slave_skip_counter = 1", "START SLAVE")
+    await primary.execute("INSERT INTO app.writes (id) VALUES (5)")
+    await replicate(fleet, 6)
+    assert not await replica.query("SELECT id FROM app.writes WHERE id = 5")
+    assert await restart_and_read_trace() == GAP_IN_LOG
+
+    # The search goes back past short files, so a long one must follow before the skip is no longer reported.
+    await primary.execute(*FILL_LOG)
+    await replicate(fleet, 7)
+    assert await restart_and_read_trace() == ""
 
 
 @missed("without log_slave_updates, a skip leaves no gap")
@@ -101,6 +127,6 @@ async def test_first_probe_finds_a_skip_before_a_long_file(lab: Lab) -> None:
     await replica.execute(FLUSH)
     await primary.execute(*FILL_LOG)
     await fleet.caught_up(within=30)
-    await restart(replica)
+    await replica.restart()
     if not await probe_skip_trace(replica):
         raise SkipMissed

@@ -12,7 +12,6 @@ import pytest
 
 from lab import Lab, LabInstance
 from lab.eventually import eventually
-from services.discovery.core.detectors.log_gaps import MIN_SEARCHED_BYTES
 from services.discovery.core.model import ProbeDepth, ProbeFailure
 from services.discovery.probe.session import Session
 from services.shared.mysql.binlog import HEADER, Kind
@@ -315,44 +314,6 @@ async def test_transaction_that_mariadb_skips_just_before_a_crash_leaves_a_trace
             await replica.start()
             earlier = await trace()
             assert earlier == (GAP_IN_LOG if skips else ""), (is_hard, skips, later_count)
-
-
-@pytest.mark.mariadb
-async def test_first_probe_of_a_replica_tells_a_skip_from_its_provisioning(lab: Lab) -> None:
-    primary, replica = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
-    account = replica.credentials.reader
-    settings = ConnectionSettings(account.user, account.password, read_timeout=timedelta(seconds=30))
-
-    async def replicate(row_id: int) -> None:
-        await primary.execute(f"INSERT INTO app.writes (id) VALUES ({row_id})")
-        await fleet.caught_up(within=30)
-
-    async def restart_and_read_trace() -> str:
-        await replica.restart()
-        with closing(Session(InstanceKey.parse(replica.endpoint), settings, RealSystem(), Columns())) as session:
-            session.begin()
-            reading = await asyncio.to_thread(session.read, ProbeDepth.FULL)
-        assert isinstance(reading.outcome, Instance), reading
-        return reading.outcome.skip_trace.partition("/")[2]
-
-    for row_id in (1, 2, 3):
-        await replicate(row_id)
-    # As after the load of a dump, its log has only a transaction of its own, with a number below the replica position.
-    await replica.execute("STOP SLAVE", "RESET MASTER", "SET gtid_seq_no = 1", "FLUSH PRIVILEGES", "START SLAVE")
-    await replicate(4)
-    assert await restart_and_read_trace() == ""
-
-    await replica.execute("STOP SLAVE", "SET GLOBAL sql_slave_skip_counter = 1", "START SLAVE")
-    await primary.execute("INSERT INTO app.writes (id) VALUES (5)")
-    await replicate(6)
-    assert not await replica.query("SELECT id FROM app.writes WHERE id = 5")
-    assert await restart_and_read_trace() == GAP_IN_LOG
-
-    # The search goes back past short files, so a long one must follow before the skip is no longer reported.
-    filler = f"INSERT INTO app.filler VALUES (REPEAT('x', {MIN_SEARCHED_BYTES}))"
-    await primary.execute("CREATE TABLE app.filler (content LONGBLOB)", "SET SESSION binlog_format = 'ROW'", filler)
-    await replicate(7)
-    assert await restart_and_read_trace() == ""
 
 
 @pytest.mark.mariadb
