@@ -10,6 +10,7 @@ import pytest
 from primacy.consensus.v1 import primary_pb2
 from primacy.recovery.v1 import cluster_pb2
 
+from lab.sites import SemiSync
 from services.ctl.client import CLUSTERS, PRIMARIES
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
@@ -242,3 +243,42 @@ def test_the_plan_for_an_existing_standby_names_the_servers_that_are_replaced() 
             await primacy.insist(f"server rebuild {server.key}")
 
     run(script, REGIONS, standby_site="dc3", node_count=1)
+
+
+class ApplierStuck(Exception):
+    """A replica applies nothing, because a commit of its applier waits for an acknowledgement."""
+
+
+@pytest.mark.parametrize(
+    "durability",
+    [
+        pytest.param("--durability semi-sync", id="managed"),
+        pytest.param(
+            "",
+            id="by hand",
+            marks=pytest.mark.xfail(
+                strict=True,
+                raises=ApplierStuck,
+                reason="a MySQL replica that is moved back does not acknowledge a transaction that it already has",
+            ),
+        ),
+    ],
+)
+def test_primary_of_a_standby_catches_up_after_a_restart_with_semi_sync_in_its_option_file(durability: str) -> None:
+    has_caught_up = False
+
+    async def script(fleet: Fleet) -> None:
+        nonlocal has_caught_up
+        primary, intermediate, _ = fleet.clusters[0].members
+        intermediate.kill()
+        fleet.checker.on_fault()
+        await asyncio.sleep(2)
+        intermediate.start()
+        await asyncio.sleep(10)
+        count = len(primary.data.history)
+        has_caught_up = await fleet.world.until(lambda: len(intermediate.data.history) >= count, 60)
+
+    topology, policy = "p@dc1 -> s1@dc3(s2@dc3)", f"--mode act {durability}"
+    run(script, topology, policy, semi_sync=SemiSync.NO_TIMEOUT, standby_site="dc3", node_count=1, wan_delay_s=0.02)
+    if not has_caught_up:
+        raise ApplierStuck
