@@ -245,40 +245,27 @@ def test_the_plan_for_an_existing_standby_names_the_servers_that_are_replaced() 
     run(script, REGIONS, standby_site="dc3", node_count=1)
 
 
-class ApplierStuck(Exception):
-    """A replica applies nothing, because a commit of its applier waits for an acknowledgement."""
-
-
+@pytest.mark.parametrize("flavor", Flavor)
 @pytest.mark.parametrize(
-    "durability",
+    ("standby", "durability", "sources"),
     [
-        pytest.param("--durability semi-sync", id="managed"),
-        pytest.param(
-            "",
-            id="by hand",
-            marks=pytest.mark.xfail(
-                strict=True,
-                raises=ApplierStuck,
-                reason="a MySQL replica that is moved back does not acknowledge a transaction that it already has",
-            ),
-        ),
+        pytest.param("s1@dc3(s2@dc3)", "--durability semi-sync", {"s1": "p", "s2": "s1"}, id="managed"),
+        pytest.param("s1@dc3(s2@dc3)", "", {"s1": "p", "s2": "s1"}, id="it gets its replica back"),
+        pytest.param("s1@dc3(s2@dc3(s3@dc3))", "", {"s1": "s2", "s2": "p", "s3": "s2"}, id="it is moved itself"),
     ],
 )
-def test_primary_of_a_standby_catches_up_after_a_restart_with_semi_sync_in_its_option_file(durability: str) -> None:
-    has_caught_up = False
-
+def test_primary_of_a_standby_catches_up_after_a_restart_with_semi_sync_in_its_option_file(
+    standby: str, durability: str, sources: Mapping[str, str], flavor: Flavor
+) -> None:
     async def script(fleet: Fleet) -> None:
-        nonlocal has_caught_up
-        primary, intermediate, _ = fleet.clusters[0].members
-        intermediate.kill()
+        primary, *replicas = fleet.clusters[0].members
+        replicas[0].kill()
         fleet.checker.on_fault()
         await asyncio.sleep(2)
-        intermediate.start()
-        await asyncio.sleep(10)
+        replicas[0].start()
+        assert await _has_sources(fleet, sources)
         count = len(primary.data.history)
-        has_caught_up = await fleet.world.until(lambda: len(intermediate.data.history) >= count, 60)
+        assert await fleet.world.until(lambda: all(len(replica.data.history) >= count for replica in replicas), 5)
 
-    topology, policy = "p@dc1 -> s1@dc3(s2@dc3)", f"--mode act {durability}"
-    run(script, topology, policy, semi_sync=SemiSync.NO_TIMEOUT, standby_site="dc3", node_count=1, wan_delay_s=0.02)
-    if not has_caught_up:
-        raise ApplierStuck
+    topology, policy = f"p@dc1 -> {standby}", f"--mode act {durability}"
+    run(script, topology, policy, flavor, SemiSync.NO_TIMEOUT, standby_site="dc3", node_count=1, wan_delay_s=0.02)

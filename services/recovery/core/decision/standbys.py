@@ -19,6 +19,7 @@ from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.durability import applier_waits_forever
 from services.recovery.core.servers.positions import (
     find_channel,
     get_executed,
@@ -121,9 +122,15 @@ def request_standby_moves(inputs: DecisionInput) -> Iterator[Action]:
 
 
 def _is_movable(inputs: DecisionInput, server: Member) -> bool:
-    """Return whether a member is an ordinary replica that no operator has stopped or taken out of service."""
+    """Return whether a member is an ordinary replica that no operator has stopped or taken out of service.
+
+    A replica whose applier waits forever needs a reconciliation first. It cannot be stopped, and it would keep waiting
+    as a new source, because MySQL replicas do not acknowledge a transaction that they already have.
+    """
     reading = server.reading
     if reading is None or server.role is not Role.REPLICA or len(reading.channels) != 1 or reading.downtime:
+        return False
+    if applier_waits_forever(inputs.cluster.snapshot, reading):
         return False
     (channel,) = reading.channels
     is_running = channel.io_state is not ThreadState.OFF and channel.sql_state is ThreadState.ON

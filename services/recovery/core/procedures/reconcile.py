@@ -35,6 +35,7 @@ from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.safety.degradation import find_replicas_nearly_in_sync, is_still_degraded, why_interrupted
 from services.recovery.core.safety.durability import (
+    applier_waits_forever,
     choose_semi_sync,
     get_enforced_durability,
     has_restarted_or_changed_role,
@@ -53,7 +54,7 @@ from services.recovery.core.safety.startup_options import (
 )
 from services.recovery.core.steps.configure import record_degradation_step, release_commits_step, restore_flushing_step
 from services.shared.mysql.option_file import option_lines
-from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back, why_not_in_force
+from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, why_not_in_force
 from services.shared.registry.policy import MIN_LENIENT_TIMEOUT, Durability, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -163,13 +164,8 @@ def _list_goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
             goal = choose_semi_sync(situation, primary, server, direct=primary.key in server.sources)
             if goal and (is_enforced or has_restarted_or_changed_role(situation, server)):
                 yield server, goal
-            elif server.key != primary.key and _waits_without_replicas(situation, server):
+            elif server.key != primary.key and applier_waits_forever(situation.snapshot, server):
                 yield server, SetSemiSync(source=False, replica=server.semi_sync.replica_enabled)
-
-
-def _waits_without_replicas(situation: Situation, replica: Instance) -> bool:
-    """Return whether a replica's applier waits forever for acknowledgements. A shared option file can cause that."""
-    return never_falls_back(replica.semi_sync) and not situation.snapshot.direct_replicas(replica.key)
 
 
 def _plan_steps(situation: Situation) -> Iterator[Step]:

@@ -33,6 +33,7 @@ from services.shared.registry.durability import (
     AFTER_SYNC,
     NO_FALLBACK,
     may_acknowledge,
+    never_falls_back,
     why_not_in_force,
 )
 from services.shared.registry.policy import Durability, LossRule
@@ -43,6 +44,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import may_have_started_after, started_after
 from services.shared.topology.role import Role
 from services.shared.topology.server import SemiSync
+from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.value import altered
 
 FOREVER: Final = timedelta(days=3650)
@@ -300,6 +302,14 @@ def has_other_acknowledger(situation: Situation, copied: InstanceKey) -> bool:
         if member.key != copied and not (member.record.needs_rebuild or member.is_absent)
         if member.instance is not None
     )
+
+
+def applier_waits_forever(snapshot: TopologySnapshot, replica: Instance) -> bool:
+    """Return whether a replica waits without a timeout for acknowledgements, but has no replica that could send one.
+
+    An option file that all servers share causes that after a restart. A reconciliation then switches the wait off.
+    """
+    return never_falls_back(replica.semi_sync) and not snapshot.direct_replicas(replica.key)
 
 
 def has_restarted_or_changed_role(situation: Situation, server: Instance) -> bool:
