@@ -224,3 +224,51 @@ async def test_stopped_replica_with_the_last_write_is_promoted_only_by_name(
 
         await operator.run("failover shop --to {s}")
         assert await stopped.query("SELECT id FROM app.writes")
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_stop_that_outlasts_a_move_is_undone_unless_it_was_requested(flavor: Flavor, tmp_path: Path) -> None:
+    async with Lab() as lab:
+        p, moved, held, _ = fleet = await lab.deploy("p -> moved held target", flavor=flavor)
+        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
+            await suite.settled(fleet)
+            operator, soon = Operator(suite, fleet), partial(eventually, within=30, message=suite.logs)
+
+            with moved.connect() as backup, held.connect() as other_backup:
+                backup.query("LOCK TABLES app.writes READ")
+                other_backup.query("LOCK TABLES app.writes READ")
+                await insert(p, 1)
+                report = await operator.run("server relocate {moved} --below {target}", code=1)
+                assert "nothing was changed" not in report
+                assert "completes the stop" in " ".join(report.split())
+                await operator.run("server relocate {held} --below {target}", code=1)
+                await soon(partial(has_cause, suite, held, "stopping"))
+                await operator.run("server replication stop {held}", code=1)
+
+            start = await ended_of_kind(suite, pb.RECOVERY_KIND_STOPPED_REPLICA, moved)
+            assert start.description == "a failed topology change has stopped its replication"
+            await soon(partial(is_replicating, moved))
+            await soon(partial(has_cause, suite, moved, ""))
+            await soon(partial(has_cause, suite, held, "operator"))
+            assert not await is_replicating(held)
+
+            await moved.execute("STOP REPLICA")
+            await soon(partial(has_cause, suite, moved, "operator"))
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_commits_resume_after_a_late_stop_of_the_only_semi_sync_replica(flavor: Flavor, tmp_path: Path) -> None:
+    async with Lab() as lab:
+        p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor, semi_sync=True)
+        async with suite_of(fleet, tmp_path) as suite:
+            operator = await named_shop(suite, fleet)
+            await suite.set_policy(durability=Durability.STRICT)
+            await eventually(partial(is_strict_in_force, suite.node(1)), within=60)
+
+            with r1.connect() as backup:
+                backup.query("LOCK TABLES app.writes READ")
+                await insert(p, 1)
+                await operator.run("server replication repoint {r1}", code=1)
+
+            await ended_of_kind(suite, pb.RECOVERY_KIND_STOPPED_REPLICA, r1)
+            await asyncio.wait_for(insert(p, 2), 30)

@@ -6,6 +6,7 @@ proves that.
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.cluster.classify import find_new_setback
@@ -26,6 +27,8 @@ from services.shared.topology.sources import SLOWEST_RETRY
 
 STOPPED: Final = "an operator has stopped its replication"
 _BY_HAND: Final = (StopCause.OPERATOR, StopCause.BACKUP)
+_MIN_LAG_OF_BLOCKED_APPLIER: Final = timedelta(seconds=2)
+"""Well below the 8 s that a change has waited for the applier when it gives up its stop."""
 
 
 def has_conflict(replica: Instance) -> bool:
@@ -53,6 +56,8 @@ def classify_stop(record: MemberRecord, replica: Instance) -> StopCause | None:
         return StopCause.CONFLICT
     if not replica.channels:
         return StopCause.PERMANENT
+    if own_cause := _classify_own_stop(record, replica):
+        return own_cause
     if any(is_held_back(record, replica, channel) for channel in replica.channels):
         return StopCause.OPERATOR if has_stop_order(record, replica) else StopCause.BACKUP
     if not any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in replica.channels):
@@ -71,6 +76,25 @@ def classify_stop(record: MemberRecord, replica: Instance) -> StopCause | None:
     return StopCause.TRANSIENT_ERROR if io_thread_may_run and sql_thread_may_run else StopCause.PERMANENT
 
 
+def _classify_own_stop(record: MemberRecord, replica: Instance) -> StopCause | None:
+    """Return how far the stop of a failed topology change has got; None: there is no such stop, or it is over.
+
+    Both threads are shown as running while the stop waits for the applier, which lags meanwhile. If it no longer lags,
+    replication was started again between two probes.
+    """
+    if record.stop_cause not in (StopCause.STOPPING, StopCause.FAILED_CHANGE) or len(replica.channels) != 1:
+        return None
+    (channel,) = replica.channels
+    has_restarted = channel.never_started or match_process(replica, record.process) is ProcessMatch.OTHER
+    if has_restarted or channel.applier_errors or channel.runs_until or channel.sql_delay:
+        return None
+    if channel.sql_state is ThreadState.OFF and channel.io_state is not ThreadState.CONNECTING:
+        return StopCause.FAILED_CHANGE
+    has_caught_up = channel.replicating and channel.lag is not None and channel.lag < _MIN_LAG_OF_BLOCKED_APPLIER
+    is_stopping = record.stop_cause is StopCause.STOPPING and channel.io_state is not ThreadState.OFF
+    return StopCause.STOPPING if is_stopping and not has_caught_up else None
+
+
 def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationChannel) -> bool:
     """Return whether an operator keeps a replica from applying further transactions, such as a `DROP TABLE`.
 
@@ -78,7 +102,7 @@ def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationCh
     by `skip_replica_start`. If the member's role is not `replica`, primacy itself may have stopped the threads, so the
     stored cause of the stop decides.
     """
-    if record.role in (Role.PRIMARY, Role.COPYING):
+    if record.role in (Role.PRIMARY, Role.COPYING) or _classify_own_stop(record, replica):
         return False
     if channel.runs_until:
         return True

@@ -28,11 +28,13 @@ from services.recovery.core.model.operations import (
     SkipEventGroup,
     StartReplica,
     Threads,
+    find_started_threads,
     render_sql,
 )
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.procedures.changes.procedure import has_left_only_a_stop
 from services.recovery.core.procedures.discarded_gtids import get_gtids_discarded_by_copy
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.loss import find_unacknowledged_at_fence
@@ -291,9 +293,28 @@ def build_final_notes(record: ClusterRecord | None, run: Run) -> list[MemberReco
             member = notes[member.server_uuid] = member.with_drift(Drift(Cause.MATCHED_POSITION))
         if member.endpoint in started and (expecting := with_start_expected(member)) != member:
             member = notes[member.server_uuid] = expecting
+        if (with_stop := _with_pending_stop(member, run)) != member:
+            member = notes[member.server_uuid] = with_stop
         if errant := _find_waiting_commits(member, recorded.errant, run):
             notes[member.server_uuid] = replace(member, errant=errant)
     return list(notes.values())
+
+
+def _with_pending_stop(member: MemberRecord, run: Run) -> MemberRecord:
+    """Return a replica's record, noting whether a failed topology change has left a stop that primacy is to undo.
+
+    A later request to stop the replica, or a completed start, ends that.
+    """
+    if member.role is not Role.REPLICA or member.stop_cause not in (None, StopCause.STOPPING):
+        return member
+    change, steps, at_start = run.recovery.change, run.recovery.steps, run.cluster.member_of(member)
+    if change is not None and has_left_only_a_stop(steps, at_start.key):
+        if change.kind is ChangeKind.STOP_REPLICATION:
+            return replace(member, stop_cause=StopCause.OPERATOR)
+        return replace(member, stop_cause=StopCause.STOPPING) if at_start.replicates else member
+    starts = (step for step in steps if step.instance == at_start.key and step.state is StepState.DONE)
+    has_started = any(Threads.SQL in find_started_threads(step.operations) for step in starts)
+    return replace(member, stop_cause=None) if has_started else member
 
 
 def _may_have_matched(step: Step) -> bool:

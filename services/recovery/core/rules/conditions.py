@@ -486,7 +486,7 @@ def has_no_unread_replica(member: Member, inputs: DecisionInput) -> bool:
 
 
 def has_transient_stop(member: Member, _: DecisionInput) -> bool:
-    """The member's replication stopped for a transient cause: a restart, a lock, or no connection attempts left."""
+    """The member's replication stopped for a transient cause: a restart, a lock, or a failed change, for example."""
     return member.record.stop_cause in TRANSIENT_CAUSES
 
 

@@ -16,7 +16,7 @@ from services.recovery.core.decision.evidence import lacks_purged
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.conditions import build_rejoin_action
 from services.recovery.core.safety.degradation import why_degrade
-from services.recovery.core.servers.record import MemberRecord
+from services.recovery.core.servers.record import MemberRecord, StopCause
 from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.role import Role
 
@@ -188,6 +188,8 @@ def start_replication(row: Row, member: Member, inputs: DecisionInput) -> Iterat
     channel = member.reading.channels[0]
     error = channel.sql_errno or channel.io_errno
     reason = f"its replication has stopped with error {error}" if error else "it has restarted without its replication"
+    if member.record.stop_cause is StopCause.FAILED_CHANGE:
+        reason = "a failed topology change has stopped its replication"
     yield inputs.build_action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, channel.source)
 
 

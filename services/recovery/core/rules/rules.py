@@ -209,9 +209,9 @@ REPAIRS: Final = Table[Call](
          [conditions.is_given_up, conditions.has_nothing_to_lose, conditions.may_replace_given_up],
          effects.rebuild_member),
     Rule(Row.STOPPED_REPLICA,
-         "primacy starts replication again after a transient stop: a restart, a lock wait timeout, a deadlock, or"
-         " running out of connection attempts. Replication stays stopped after any other error, such as a duplicate"
-         " key, or if you stopped it.",
+         "primacy starts replication again after a transient stop: a restart, a lock wait timeout, a deadlock,"
+         " running out of connection attempts, or a failed topology change. Replication stays stopped after any other"
+         " error, such as a duplicate key, or if you stopped it.",
          REPLICA, SAME, [conditions.has_transient_stop, conditions.may_be_started, conditions.can_resume],
          effects.start_replication),
     Rule(Row.SOURCE_IS_BACK,

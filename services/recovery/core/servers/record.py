@@ -35,6 +35,10 @@ class StopCause(enum.Enum):
     """Replication ran until a restart, and was not started again. The server has kept its data, and uses GTIDs."""
     TRANSIENT_ERROR = "passing_error"
     """The IO thread ran out of connection attempts, or the applier hit a lock wait timeout or deadlock."""
+    STOPPING = "stopping"
+    """A topology change has failed because its `STOP REPLICA` did not end in time. The server still completes it."""
+    FAILED_CHANGE = "failed_change"
+    """The server has completed that stop."""
     CONFLICT = "conflict"
     """The applier has stopped at a data conflict, such as a duplicate key, and has not run since."""
     OPERATOR = "operator"
@@ -45,7 +49,7 @@ class StopCause(enum.Enum):
     """No channel, any other error, an operator's stop of only the IO thread, or an unknown cause."""
 
 
-TRANSIENT_CAUSES: Final = (StopCause.RESTART, StopCause.TRANSIENT_ERROR)
+TRANSIENT_CAUSES: Final = (StopCause.RESTART, StopCause.TRANSIENT_ERROR, StopCause.FAILED_CHANGE)
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,9 @@
 
 A lane continues while its steps succeed. If a step fails, the lane's steps are undone in reverse order. A step that was
 refused before any change needs no undo. A step with an unknown result is repeated once, if that is harmless. So every
-lane ends completed, undone, or with a list of remaining statements.
+lane ends completed, undone, or with a list of remaining statements. The exception is a stop that the server completes
+later: a start must not be queued behind it, because it could run after a failover has stopped the replica. The record
+gets the stop cause `STOPPING` instead.
 """
 
 from __future__ import annotations
@@ -25,6 +27,8 @@ from services.recovery.core.procedures.changes import (
 )
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
+from services.recovery.core.steps.change import STOP_PENDING
+from services.shared.topology.key import InstanceKey
 
 _MAX_ATTEMPTS: Final = 2
 _MAX_PARALLEL_LANES: Final = 5
@@ -131,7 +135,7 @@ def _find_next_undo(lane: Sequence[Step], recorded_steps: Sequence[Step]) -> Ste
     """Return the undo of the last step that may have had an effect and still needs its undo, or None."""
     for planned_step in reversed(lane):
         attempts = _list_attempts(recorded_steps, planned_step, StepKind.CHANGE)
-        has_effect = bool(attempts) and not _has_changed_nothing(attempts[-1])
+        has_effect = bool(attempts) and not _has_completed_nothing(attempts[-1])
         if (
             has_effect
             and planned_step.undo
@@ -153,9 +157,15 @@ def _needs_attempt(attempts: Sequence[Step]) -> bool:
     return not attempts or (attempts[-1].state is StepState.UNKNOWN and len(attempts) < _MAX_ATTEMPTS)
 
 
-def _has_changed_nothing(step: Step) -> bool:
-    """Return whether a failed step certainly changed nothing: all its statements remain."""
+def _has_completed_nothing(step: Step) -> bool:
+    """Return whether a step has failed at its first statement, so that all its statements remain."""
     return step.state is StepState.FAILED and step.remaining_statements == step.statements
+
+
+def has_left_only_a_stop(recorded_steps: Sequence[Step], server: InstanceKey) -> bool:
+    """Return whether a change has done nothing to a server except for a stop that the server completes later."""
+    sent_steps = [step for step in recorded_steps if step.instance == server and step.statements]
+    return [(step.outcome, _has_completed_nothing(step)) for step in sent_steps] == [(STOP_PENDING, True)]
 
 
 def _has_succeeded(lane: Sequence[Step], recorded_steps: Sequence[Step]) -> bool:
@@ -177,7 +187,9 @@ def has_no_effect(planned_steps: Sequence[Step], recorded_steps: Sequence[Step])
 def _has_left_no_change(attempt: Step) -> bool:
     if attempt.kind is StepKind.UNDO:
         return attempt.state is StepState.DONE
-    return _has_changed_nothing(attempt) or (attempt.state is StepState.DONE and not attempt.statements)
+    if attempt.outcome == STOP_PENDING:
+        return False
+    return _has_completed_nothing(attempt) or (attempt.state is StepState.DONE and not attempt.statements)
 
 
 def _describe_failed_lanes(plan: ChangePlan, recorded_steps: Sequence[Step]) -> Iterator[str]:
@@ -201,9 +213,12 @@ def _describe_lane_state(kind: ChangeKind, lane: Sequence[Step], recorded_steps:
         return "nothing was changed"
     if kind is ChangeKind.ENABLE_CLUSTER_GTID:
         return "the completed steps stay, and a repeated request continues"
-    if any(
-        attempt and attempt.remaining_statements
-        for attempt in (find_last_attempt(recorded_steps, planned_step) for planned_step in lane)
-    ):
+    attempts = [attempt for step in lane if (attempt := find_last_attempt(recorded_steps, step))]
+    if any(attempt.outcome == STOP_PENDING for attempt in attempts):
+        return (
+            "the server completes the stop after its current transaction or lock wait; `primacy status` then shows"
+            " whether its replication needs a start"
+        )
+    if any(attempt.remaining_statements for attempt in attempts):
         return "its steps list the statements that remain"
     return "the statements that were sent stay in effect"

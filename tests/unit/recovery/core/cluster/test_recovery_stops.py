@@ -16,6 +16,8 @@ from tests.support.recovery.topologies import NOW, PROCESS, gtids, replica
 
 RESTART, TRANSIENT, PERMANENT = StopCause.RESTART, StopCause.TRANSIENT_ERROR, StopCause.PERMANENT
 OPERATOR, HOUR = StopCause.OPERATOR, timedelta(hours=1)
+STOPPING, FAILED_CHANGE = StopCause.STOPPING, StopCause.FAILED_CHANGE
+RUNNING: dict[str, Any] = {"io_state": ThreadState.ON}
 NO_RECEIVER: dict[str, Any] = {"io_state": ThreadState.OFF}
 NO_APPLIER: dict[str, Any] = {"sql_state": ThreadState.OFF}
 UNSTARTED = {**NO_RECEIVER, **NO_APPLIER, "never_started": True}
@@ -68,6 +70,17 @@ CASES: dict[str, tuple[dict[str, Any], StopCause | None, StopCause | None]] = {
     "lock timeout of an earlier worker": (failed(3030, 1205), None, TRANSIENT),
     "lock timeout, then a stop by hand": ({**failed(1205), **NO_RECEIVER}, TRANSIENT, PERMANENT),
     "lock timeout beside a duplicate key": (failed(1205, 1062), None, StopCause.CONFLICT),
+    "the stop of a change waits for the applier": ({**RUNNING, "lag": HOUR}, STOPPING, STOPPING),
+    "the stop of a change waits for the IO thread": (NO_APPLIER, STOPPING, STOPPING),
+    "the stop of a change has ended": ({**NO_RECEIVER, **NO_APPLIER}, STOPPING, FAILED_CHANGE),
+    "a change has stopped only the applier": ({**RUNNING, **NO_APPLIER}, STOPPING, FAILED_CHANGE),
+    "not yet started after a change": ({**NO_RECEIVER, **NO_APPLIER}, FAILED_CHANGE, FAILED_CHANGE),
+    "started after a change": ({**RUNNING, "lag": HOUR}, FAILED_CHANGE, None),
+    "stopped by a change and started between two probes": ({**RUNNING, "lag": timedelta()}, STOPPING, None),
+    "a change has stopped a delayed replica": ({**NO_RECEIVER, **NO_APPLIER, "sql_delay": HOUR}, STOPPING, OPERATOR),
+    "a conflict ends the stop of a change": (failed(1062), STOPPING, StopCause.CONFLICT),
+    "a restart ends the stop of a change": (RESTARTED, STOPPING, RESTART),
+    "that restart, then a stop by hand": ({**RESTARTED, "never_started": False}, STOPPING, OPERATOR),
 }
 
 
