@@ -418,3 +418,20 @@ async def test_move_to_a_source_that_refuses_the_login_is_undone(lab: Lab, flavo
     of_flavor = ("Source_UUID", "Auto_Position") if flavor is Flavor.MYSQL else ("Using_Gtid",)
     kept = ("Source_Host", "Source_Port", "Connect_Retry", "SQL_Delay", *of_flavor)
     assert [after[name] for name in kept] == [before[name] for name in kept]
+
+
+@pytest.mark.mariadb
+async def test_swap_with_a_lagging_mariadb_source_changes_nothing(lab: Lab) -> None:
+    p, upper, lower = fleet = await lab.deploy("p -> upper(lower)", flavor=Flavor.MARIADB)
+    await fleet.caught_up()
+
+    with upper.connect() as backup:
+        backup.query("LOCK TABLES app.writes READ")
+        await insert(p, 1)
+        async with changing(fleet) as world:
+            failed = await world.change(ChangeKind.TAKE_SOURCE, lower)
+        assert await has(lower, 0)
+
+    assert change_to_proto(failed).state == TopologyChange.STATE_UNDONE, failed.error
+    assert await source_of(lower) == upper.port
+    await eventually(lambda: has(lower, 1), within=10)

@@ -129,6 +129,11 @@ def plan_take_source(context: ChangeContext) -> ChangePlan:
     down_steps = _move_steps(halfway_context, source, sibling)
     _check_acknowledgements(halfway_context, upper_source.key, down_steps)
     steps = (*up_steps, *_rollback_barrier_steps(sibling, source), *down_steps)
+    if replica.flavor is Flavor.MARIADB:  # The replica would overtake a lagging source, and could not return below it.
+        steps = (
+            change_step(source, f"catch up with {upper_source.key}", WaitForTransactions(upper_source.key)),
+            *steps,
+        )
     return replace(context.plan(steps, notes=_list_notes(context, (replica, source))), target=upper_source.key)
 
 
