@@ -226,8 +226,9 @@ async def test_stopped_replica_with_the_last_write_is_promoted_only_by_name(
         assert await stopped.query("SELECT id FROM app.writes")
 
 
+@pytest.mark.parametrize("order", ["stop", "stop --drain", "detach"])
 @pytest.mark.parametrize("flavor", FLAVORS)
-async def test_stop_that_outlasts_a_move_is_undone_unless_it_was_requested(flavor: Flavor, tmp_path: Path) -> None:
+async def test_late_stop_of_a_move_is_undone_unless_it_was_ordered(flavor: Flavor, order: str, tmp_path: Path) -> None:
     async with Lab() as lab:
         p, moved, held, _ = fleet = await lab.deploy("p -> moved held target", flavor=flavor)
         async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
@@ -243,7 +244,7 @@ async def test_stop_that_outlasts_a_move_is_undone_unless_it_was_requested(flavo
                 assert "completes the stop" in " ".join(report.split())
                 await operator.run("server relocate {held} --below {target}", code=1)
                 await soon(partial(has_cause, suite, held, "stopping"))
-                await operator.run("server replication stop {held}", code=1)
+                await operator.run(f"server replication {order} {{held}}", code=1)
 
             start = await ended_of_kind(suite, pb.RECOVERY_KIND_STOPPED_REPLICA, moved)
             assert start.description == "a failed topology change has stopped its replication"

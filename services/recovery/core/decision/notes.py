@@ -303,13 +303,13 @@ def build_final_notes(record: ClusterRecord | None, run: Run) -> list[MemberReco
 def _with_pending_stop(member: MemberRecord, run: Run) -> MemberRecord:
     """Return a replica's record, noting whether a failed topology change has left a stop that primacy is to undo.
 
-    A later request to stop the replica, or a completed start, ends that.
+    A request that ends the replication, such as `detach`, makes it an operator's stop. A completed start clears it.
     """
     if member.role is not Role.REPLICA or member.stop_cause not in (None, StopCause.STOPPING):
         return member
     change, steps, at_start = run.recovery.change, run.recovery.steps, run.cluster.member_of(member)
     if change is not None and has_left_only_a_stop(steps, at_start.key):
-        if change.kind is ChangeKind.STOP_REPLICATION:
+        if change.kind in (*_STOPS, ChangeKind.DETACH):
             return replace(member, stop_cause=StopCause.OPERATOR)
         return replace(member, stop_cause=StopCause.STOPPING) if at_start.replicates else member
     starts = (step for step in steps if step.instance == at_start.key and step.state is StepState.DONE)
