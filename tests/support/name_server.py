@@ -18,10 +18,10 @@ from lab.errors import MissingPrerequisite
 from lab.sites.programs import program, run
 
 ADDRESS: Final = "10.9.0.1"
-"""What every name resolves to. Discovery rejects a loopback address."""
+"""What every name resolves to at first. Discovery rejects a loopback address."""
 _HEADER_BYTES: Final = 12
 _TYPE_A: Final = b"\0\1"
-_RECORD: Final = struct.pack("!3HIH", 0xC000 | _HEADER_BYTES, 1, 1, 0, 4) + socket.inet_aton(ADDRESS)
+_RECORD_HEADER: Final = struct.pack("!3HIH", 0xC000 | _HEADER_BYTES, 1, 1, 0, 4)
 
 
 class Response(enum.IntEnum):
@@ -38,6 +38,7 @@ class NameServer(asyncio.DatagramProtocol):
 
     def __init__(self) -> None:
         self.faults: dict[str, Response] = {}
+        self.address = ADDRESS
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
@@ -52,7 +53,8 @@ class NameServer(asyncio.DatagramProtocol):
         if response is not Response.NONE:
             count = int(response is Response.NOERROR and question[-4:-2] == _TYPE_A)
             header = data[:2] + struct.pack("!5H", 0x8180 | response, 1, count, 0, 0)
-            self._transport.sendto(header + question + _RECORD * count, addr)
+            record = _RECORD_HEADER + socket.inet_aton(self.address)
+            self._transport.sendto(header + question + record * count, addr)
 
 
 def require_isolated_python() -> tuple[str, ...]:
