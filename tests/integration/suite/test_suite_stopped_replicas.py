@@ -17,6 +17,8 @@ from lab.nodes.outcome import ended_of_kind, is_strict_in_force, writable
 from lab.nodes.suite import Suite
 from lab.replication import executed_gtids, fail_receiver, has_applied, is_replicating
 from services.shared.registry.policy import Durability, WithoutObservers
+from services.shared.runtime.config.nodes import Service
+from tests.integration.suite.test_suite_two_servers import pair_of
 from tests.support.recovery.lab_world import insert
 
 FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
@@ -273,3 +275,28 @@ async def test_commits_resume_after_a_late_stop_of_the_only_semi_sync_replica(fl
 
             await ended_of_kind(suite, pb.RECOVERY_KIND_STOPPED_REPLICA, r1)
             await asyncio.wait_for(insert(p, 2), 30)
+
+
+@pytest.mark.mysql
+async def test_io_thread_without_semi_sync_is_restarted_beside_a_stopped_applier(lab: Lab, tmp_path: Path) -> None:
+    """On MariaDB, that restart would delete the relay log."""
+    receives = "SELECT 1 FROM performance_schema.processlist WHERE state = 'Waiting for source to send event'"
+    async with pair_of(lab, tmp_path, Flavor.MYSQL) as pair:
+        _, replica = pair.fleet
+        switch, restart = "SET GLOBAL rpl_semi_sync_replica_enabled =", ("STOP REPLICA", "START REPLICA IO_THREAD")
+
+        async def has_status(value: str) -> bool:
+            (row,) = await replica.query("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_replica_status'")
+            return bool(row["Value"] == value)
+
+        process = pair.suite.node(1).processes[Service.RECOVERY]
+        process.signal(signal.SIGSTOP)  # It would switch the variable on before the IO thread has read it.
+        try:
+            await replica.execute(f"{switch} OFF", *restart)
+            await pair.until(lambda: replica.query(receives))
+            await replica.execute(f"{switch} ON")
+            assert await has_status("OFF")
+        finally:
+            process.signal(signal.SIGCONT)
+
+        await pair.until(lambda: has_status("ON"))
