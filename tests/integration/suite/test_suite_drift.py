@@ -95,3 +95,30 @@ async def test_replica_that_has_skipped_a_transaction_is_not_promoted(
         await operator.await_roles("shop", {"p": "deposed", "a": "replica", "b": "primary"})
         assert (await rows(a), await rows(b)) == ([5, 11], list(range(1, 12)))
         assert (await node.instances())[a.endpoint].drift
+
+
+@pytest.mark.mysql
+@pytest.mark.parametrize("durability", ["semi-sync", "strict"])
+async def test_skip_completes_while_the_failover_is_refused(lab: Lab, tmp_path: Path, durability: str) -> None:
+    p, a = fleet = await lab.deploy("p -> a", semi_sync=True)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run(f"policy set shop --durability {durability} --reason test")
+        await a.execute(
+            "SET GLOBAL super_read_only = OFF", "SET sql_log_bin = 0", "INSERT INTO app.writes (id) VALUES (5)"
+        )
+        await p.execute("INSERT INTO app.writes (id) VALUES (4), (5)")
+        await insert(p, 6)
+        p.kill()
+
+        async def is_refused_for(reason: str) -> bool:
+            return reason in await operator.reported("blocked")
+
+        await eventually(partial(is_refused_for, "error 1062"), within=30, message=suite.logs)
+
+        await operator.run("server replication skip {a}")
+
+        if durability == "strict":  # The skipped write was acknowledged.
+            await eventually(partial(is_refused_for, "data drift"), within=30, message=suite.logs)
+        else:
+            await operator.await_roles("shop", {"p": "deposed", "a": "primary"})

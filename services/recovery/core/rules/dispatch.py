@@ -18,6 +18,7 @@ from services.recovery.core.decision.decision import Action, Decision, DecisionI
 from services.recovery.core.decision.directory import keeps_primary, why_superseded
 from services.recovery.core.decision.evidence import is_finding_current
 from services.recovery.core.decision.gates import build_blocked_finding, find_first_blocker, select_gates
+from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.operations import Degrade
 from services.recovery.core.model.plan import Plan
@@ -33,6 +34,13 @@ _LONG_TERM_BLOCKERS: Final = (
     BlockerKind.RECOVERIES_DISABLED,
 )
 """Reasons that block a recovery for minutes, so there is time for a dry run of the workaround before advising it."""
+_REPLICA_REPAIRS: Final = (
+    ChangeKind.START_REPLICATION,
+    ChangeKind.SKIP_TRANSACTION,
+    ChangeKind.REATTACH,
+    ChangeKind.CHANGE_DELAY,
+)
+"""The changes with which an operator makes a replica promotable while its primary is down."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,9 +110,11 @@ def _handle_during_recovery(running: Recovery, action: Action, inputs: DecisionI
     if action.is_reported:
         blocked = _find_blocker(action, inputs)
         is_next = blocked is not None and blocked.blocker is BlockerKind.RECOVERY_OPEN
-        # A running topology change may be the reason why a failover is refused, so a failover always cancels it. If
-        # any other recovery is refused, the change may be the repair, and continues.
-        if is_next and action.kind and (action.kind.counts_as_promotion or find_refusal(action, inputs) is None):
+        # A running topology change may be the reason why a failover is refused, so even a refused failover cancels it,
+        # unless it repairs a replica. If any other recovery is refused, the change may be the repair, and continues.
+        is_repair = running.change is not None and running.change.kind in _REPLICA_REPAIRS
+        cancels_anyway = action.kind is not None and action.kind.counts_as_promotion and not is_repair
+        if is_next and action.kind and (cancels_anyway or find_refusal(action, inputs) is None):
             decision.cancels_changes.append(action.server)
         if running.failed != action.server:
             _add_wait(action, blocked, inputs, decision)
