@@ -215,10 +215,7 @@ def _describe_lane_state(kind: ChangeKind, lane: Sequence[Step], recorded_steps:
         return "the completed steps stay, and a repeated request continues"
     attempts = [attempt for step in lane if (attempt := find_last_attempt(recorded_steps, step))]
     if any(attempt.outcome == STOP_PENDING for attempt in attempts):
-        return (
-            "the server completes the stop after its current transaction or lock wait; `primacy status` then shows"
-            " whether its replication needs a start"
-        )
+        return "the server still completes the stop, after its current transaction or lock wait"
     if any(attempt.remaining_statements for attempt in attempts):
         return "its steps list the statements that remain"
     return "the statements that were sent stay in effect"
