@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Agents
 from tests.simulation.fleet import Fleet
@@ -14,7 +15,7 @@ from tests.simulation.model.server import Server
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Day, draw
 from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_roles import leader, wait
+from tests.simulation.test_roles import leader, recoveries, wait
 from tests.simulation.test_routine_work import takes_writes
 
 POLICY = "--purge-logs-older-than 1s"
@@ -131,3 +132,22 @@ def test_no_purge_strands_a_member_in_an_ordinary_month(seed: int) -> None:
     layout = replace(month.layout, fleet_policy=f"{month.layout.fleet_policy} {POLICY}".strip())
     outcome = play(replace(month, layout=layout, agents=Agents.ALL, log_disk_bytes=DISK_BYTES))
     assert not outcome.violations, outcome.report()
+
+
+def test_request_that_changes_roles_waits_for_a_purge() -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, r2 = fleet.clusters[0].members
+
+        def is_purging_far_away() -> bool:
+            changes = recoveries(fleet, RecoveryKind.TOPOLOGY_CHANGE)
+            return any(change.failed == r1.key and change.end_time is None for change in changes)
+
+        assert await fleet.workstation.run(f"cluster name set {p.key} shop")
+        async with asyncio.timeout(600):
+            while not is_purging_far_away():  # noqa: ASYNC110  Simulated time.
+                await asyncio.sleep(0.01)
+        assert await fleet.workstation.run(f"cluster standby set {r2.key} --of shop --name dr"), (
+            fleet.workstation.refusal
+        )
+
+    run(script, THREE, POLICY, node_count=1, agents=Agents.ALL, log_disk_bytes=DISK_BYTES, wan_delay_s=0.05)

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.new_recoveries import adoption
+from services.recovery.controller.recoveries import SHORT_CHANGES
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.decision import declarations, standby_declarations
 from services.recovery.core.decision.declarations import Declaration
@@ -22,7 +23,7 @@ from services.recovery.core.decision.standbys import Standby, describe_standbys,
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, LossNotAccepted, RecoveryOpen
-from services.recovery.core.model.recovery import AUTOMATIC
+from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.procedures.changes.release import (
     describe_option_file,
     describe_remaining_settings,
@@ -633,7 +634,7 @@ class Declarations:
         return await self._node.confirmed(cluster_id, partial(self._repeating, attempt))
 
     async def _repeating(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Run `attempt`, and retry for up to 5 s if the cluster record changes or an automatic recovery is open."""
+        """Run `attempt`, and retry for up to 5 s if the cluster record changes or a recovery is open that ends soon."""
         deadline = utc_now() + _MAX_WAIT
         while True:
             self._token()
@@ -641,7 +642,7 @@ class Declarations:
                 return await attempt()
             except (RecordChanged, RecoveryOpen) as error:
                 running = self._state.records.get(error.recovery_id) if isinstance(error, RecoveryOpen) else None
-                if utc_now() > deadline or (running is not None and running.recovery.started_by != AUTOMATIC):
+                if utc_now() > deadline or (running is not None and not _is_housekeeping(running.recovery)):
                     raise
             except (LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken) as error:
                 raise DependencyUnavailable("consensus", str(error)) from None
@@ -743,3 +744,8 @@ def _require_acceptance(
         primary = record.endpoint if declaration.primary is None else declaration.primary.key
         abandoned = {str(key): gtid_set for key, gtid_set in declaration.abandoned.items()}
         raise LossNotAccepted(str(primary), abandoned, ", ".join(map(str, stopped)))
+
+
+def _is_housekeeping(recovery: Recovery) -> bool:
+    """Return whether a recovery is automatic or a short change. A purge by policy is not recorded as automatic."""
+    return recovery.started_by == AUTOMATIC or (recovery.change is not None and recovery.change.kind in SHORT_CHANGES)
