@@ -8,14 +8,17 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.planned_work import PlannedWorkRequests, Scope
+from services.recovery.core.cluster.situation import as_unreachable
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import DrainedServer, PlannedWork, Roll
 from services.recovery.core.procedures.planned_work.drains import DrainOptions
 from services.recovery.core.procedures.planned_work.roll import RollOptions
 from services.recovery.core.servers.record import ClusterRecord, RecordUpdate
 from services.shared.runtime.errors import NoLeader
+from services.shared.topology.findings import FindingKind
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, primary, record_of, replica
@@ -82,3 +85,23 @@ async def test_drain_warns_if_mysql_replicates_temporary_tables(binlog_format: s
     progress = await requests.drain(Scope(host=A.key.host), DrainOptions("ann", ""), NO_WAIT, dry_run=True)
 
     assert any("Slave_open_temp_tables" in effect for effect in progress.effects) is warns
+
+
+@pytest.mark.parametrize("is_back", [True, False])
+async def test_roll_is_refused_for_a_down_server_only_while_that_is_down(is_back: bool) -> None:
+    node = Node(FakeFleet(UP, A, B if is_back else as_unreachable(B, "refused")))
+    requests = requests_of(node, lambda: None)
+    node.publish(
+        replace(record_of(UP, A, B), planned_work=PlannedWork((), Roll("", "client", "ann", "", NOW, (A.key,))))
+    )
+    down = Condition(status=Condition.STATUS_FALSE, reason=FindingKind.SERVER_DOWN.code, instance=str(B.key))
+    node.app.node.state.conditions[CLUSTER] = (down,)
+
+    roll = requests.roll(CLUSTER, RollOptions(DrainOptions("ann", ""), "client"), NO_WAIT)
+
+    if is_back:
+        progress, _ = await roll
+        assert progress.waits_for == f"{B.key} has just returned"
+    else:
+        with pytest.raises(WorkRefused, match="no further server is drained"):
+            await roll

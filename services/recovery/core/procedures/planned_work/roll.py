@@ -220,6 +220,12 @@ def _require_health(context: JobContext) -> Waiting | None:
     problems = [cause for cause in context.conditions if cause.status != Condition.STATUS_TRUE and not cause.accepted]
     if _has_option_files(context):  # The roll may be what gives a replica its binary log. The drains check the rest.
         problems = [cause for cause in problems if cause.reason != FindingKind.NOT_PROTECTED.code]
+    servers = (*context.discovered.instances.values(), *context.situation.servers)
+    failed = {str(server.key) for server in servers if not server.reading.last_check_valid}
+    responding = {str(server.key) for server in context.situation.servers} - failed
+    for problem in problems:  # Analysis reviews the conditions once a second, so all of them may predate this return.
+        if problem.reason == FindingKind.SERVER_DOWN.code and problem.instance in responding:
+            return Waiting(f"{problem.instance} has just returned")
     for problem in problems:
         if not problem.pending:
             raise WorkRefused(f"no further server is drained, because {problem.evidence}; {problem.advice.text}")
