@@ -68,8 +68,14 @@ async def test_stock_pair_becomes_strict_and_healthy_with_one_policy_and_one_rol
         assert parse_options(files[r].read_text())["log_bin"] == "binlog"
         for server in fleet:
             assert (await server.variable("binlog_format"), int(await server.variable("sync_binlog"))) == ("ROW", 1)
-            report = (await reports(suite))[0][server.endpoint].option_file
-            assert report.options == report.installed, "the change of roles has not changed the list"
+
+        async def is_installed_everywhere() -> bool:
+            by_endpoint = (await reports(suite))[0]
+            for report in (by_endpoint[server.endpoint].option_file for server in fleet):
+                assert report.options == report.installed, "the change of roles has not changed the list"
+            return True
+
+        await eventually(is_installed_everywhere, within=10)  # An agent reads the file every 2 s.
 
         await operator.run("cluster forget shop --undo-settings", within_s=60)
         for server in fleet:

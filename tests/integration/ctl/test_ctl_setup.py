@@ -103,7 +103,7 @@ async def test_nodes_that_cannot_read_the_servers_do_not_lead(hosts: Hosts, lab:
 
     lock_out(voter)
     await eventually(lambda: status_has(voter, "healthy", 0), within=120)
-    await status_has(second, "healthy", 0)
+    await eventually(lambda: status_has(second, "healthy", 0), within=30)  # It asks the voter's services by itself.
 
     lock_out(first)
     await eventually(

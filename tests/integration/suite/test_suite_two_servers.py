@@ -245,6 +245,7 @@ async def test_stale_replica_is_promoted_only_after_a_rescue(lab: Lab, tmp_path:
             primary.kill()
             await replica.start()
             await pair.until(lambda: pair.states("is blocked: strict durability forbids a possible"))
+            await pair.until(lambda: pair.states(f"The primary {primary.endpoint} is down"))  # Up to a second later.
             status = " ".join((await pair.operator.run("status shop", code=None)).split())
             assert all(part in status for part in ("degraded", "To do: start", "gives up the writes since")), status
             assert not await is_writable(replica)
