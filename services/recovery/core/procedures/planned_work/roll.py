@@ -15,7 +15,7 @@ from datetime import timedelta
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.cluster.situation import describe_unreachable
+from services.recovery.core.cluster.situation import describe_unreachable, instance_of
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import Roll
 from services.recovery.core.procedures.planned_work import upgrades
@@ -220,9 +220,11 @@ def _require_health(context: JobContext) -> Waiting | None:
     problems = [cause for cause in context.conditions if cause.status != Condition.STATUS_TRUE and not cause.accepted]
     if _has_option_files(context):  # The roll may be what gives a replica its binary log. The drains check the rest.
         problems = [cause for cause in problems if cause.reason != FindingKind.NOT_PROTECTED.code]
-    servers = (*context.discovered.instances.values(), *context.situation.servers)
-    failed = {str(server.key) for server in servers if not server.reading.last_check_valid}
-    responding = {str(server.key) for server in context.situation.servers} - failed
+    responding = {
+        str(server.key)
+        for server in context.situation.servers
+        if server.reading.last_check_valid and instance_of(context.discovered, server.key).reading.last_check_valid
+    }
     for problem in problems:  # Analysis reviews the conditions once a second, so all of them may predate this return.
         if problem.reason == FindingKind.SERVER_DOWN.code and problem.instance in responding:
             return Waiting(f"{problem.instance} has just returned")
