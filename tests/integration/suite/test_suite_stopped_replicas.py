@@ -300,3 +300,26 @@ async def test_io_thread_without_semi_sync_is_restarted_beside_a_stopped_applier
             process.signal(signal.SIGCONT)
 
         await pair.until(lambda: has_status("ON"))
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_crash_of_the_primary_during_a_pending_stop_loses_nothing(
+    lab: Lab, flavor: Flavor, tmp_path: Path
+) -> None:
+    async with pair_of(lab, tmp_path, flavor) as pair:
+        p, replica = pair.fleet
+        with replica.connect() as backup:
+            backup.query("LOCK TABLES app.writes READ")
+            for number in (1, 2):
+                await insert(p, number)
+            await pair.operator.run("server replication repoint {r}", code=1)
+            p.kill()
+
+        async def protects_relay_log() -> bool:
+            return "they would be deleted" in await pair.operator.reported("blocked")
+
+        if flavor is Flavor.MARIADB:  # It deletes the relay log at a start after both threads were stopped.
+            await pair.until(protects_relay_log)
+        else:
+            await pair.operator.await_roles("shop", {"p": "deposed", "r": "primary"})
+            assert len(await replica.query("SELECT id FROM app.writes")) == 2
