@@ -135,3 +135,17 @@ def test_command_follows_the_mode_of_its_cluster(command: str, of_fleet: str, of
             assert not state.records
 
     run(script, THREE, node_count=1)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_switchover_is_not_refused_for_an_io_thread_that_a_reconciliation_restarts(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, _, leaf = fleet.clusters[0].members
+        earlier_count = len(recoveries(fleet, RecoveryKind.RECONCILE))
+        assert await fleet.workstation.run(f"server relocate {leaf.key} --up"), fleet.workstation.refusal
+        async with asyncio.timeout(30):
+            while len(recoveries(fleet, RecoveryKind.RECONCILE)) == earlier_count:  # noqa: ASYNC110  Simulated time.
+                await asyncio.sleep(0.001)
+        assert await fleet.workstation.run(f"switchover {p.key} --to {leaf.key}"), fleet.workstation.refusal
+
+    run(script, "p@dc1 -> m@dc2(l@dc2)", STRICT, flavor, node_count=1, wan_delay_s=0.02)

@@ -176,9 +176,26 @@ class Requests:
     async def plan_on(
         self, cluster: str, kind: RecoveryKind, options: RecoveryOptions, expected: Precondition = UNCONDITIONAL
     ) -> Plan:
-        """Return the plan for a switchover or a forced failover of a cluster; changes nothing."""
+        """Return the plan for a switchover or a forced failover of a cluster; changes nothing.
+
+        A switchover that is refused during short automatic work is planned again after it. For example, a
+        reconciliation stops the IO thread of a replica for a moment.
+        """
         cluster = self._state.cluster_or_standby(cluster) if options.standby else cluster
         self._require_epoch(cluster, expected.epoch)
+        cluster_id = self._primary_of(cluster)[0].cluster_id
+        event_count = self._state.recovery_events[cluster_id]
+        planned = await self._plan_promotion(cluster, kind, options, expected)
+        has_met_work = self._recoveries.ends_soon(cluster_id) or self._state.recovery_events[cluster_id] != event_count
+        if kind is not RecoveryKind.SWITCHOVER or planned.refusal is None or not has_met_work:
+            return planned
+        await self._recoveries.wait_for_housekeeping(cluster_id, HOUSEKEEPING_S)
+        self._require_epoch(cluster, expected.epoch)
+        return await self._plan_promotion(cluster, kind, options, expected)
+
+    async def _plan_promotion(
+        self, cluster: str, kind: RecoveryKind, options: RecoveryOptions, expected: Precondition
+    ) -> Plan:
         primary, _ = self._primary_of(cluster)
         # Only discovery reads the trace of a skipped transaction, and which scheduled events run.
         probed = await self._node.read_again(
