@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.new_recoveries import adoption
-from services.recovery.controller.recoveries import SHORT_CHANGES
+from services.recovery.controller.recoveries import is_short_change
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.decision import declarations, standby_declarations
 from services.recovery.core.decision.declarations import Declaration
@@ -748,4 +748,4 @@ def _require_acceptance(
 
 def _is_housekeeping(recovery: Recovery) -> bool:
     """Return whether a recovery is automatic or a short change. A purge by policy is not recorded as automatic."""
-    return recovery.started_by == AUTOMATIC or (recovery.change is not None and recovery.change.kind in SHORT_CHANGES)
+    return recovery.started_by == AUTOMATIC or is_short_change(recovery)

@@ -63,7 +63,7 @@ NO_BLOCK: Final = timedelta()
 
 HOUSEKEEPING_S: Final = 3.0
 """Seconds for which an operator's request waits for short work in its cluster, such as fencing a server, to end."""
-SHORT_CHANGES: Final = (ChangeKind.INJECT_EMPTY, ChangeKind.PURGE_BINARY_LOGS)
+_SHORT_CHANGES: Final = (ChangeKind.INJECT_EMPTY, ChangeKind.PURGE_BINARY_LOGS)
 _SHORT_REST_S: Final = 0.2
 """Seconds without new automatic work in a cluster after its recovery met a transient error or lost the leader lease."""
 _LONG_REST_S: Final = 5.0
@@ -286,7 +286,7 @@ class Recoveries:
         """
         running = (runner.recovery for runner in self._running.values() if runner.recovery.cluster_id == cluster_id)
         return cluster_id in self._housekeeping or any(
-            recovery.end_time or (recovery.change and recovery.change.kind in SHORT_CHANGES) for recovery in running
+            recovery.end_time or is_short_change(recovery) for recovery in running
         )
 
     async def publish_adopted(self, recovery: Recovery, primary: ClusterRecord, notes: Sequence[MemberRecord]) -> None:
@@ -613,3 +613,8 @@ class SurveyPace:
         now_s = monotonic_s()
         self._worked_s += now_s - self._begun_s
         self._due_s = now_s + min(_REST * self._worked_s, _MAX_REST_S) if self._worked_s > _FREE_S else now_s
+
+
+def is_short_change(recovery: Recovery) -> bool:
+    """Return whether a recovery is a topology change for whose end other requests wait, such as a purge."""
+    return recovery.change is not None and recovery.change.kind in _SHORT_CHANGES
