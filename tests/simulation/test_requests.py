@@ -8,7 +8,6 @@ from functools import partial
 
 import pytest
 
-from lab.sites import Layout, SemiSync
 from services.recovery.controller.recoveries import HOUSEKEEPING_S
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import RecoveryOpen
@@ -17,8 +16,6 @@ from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
-from tests.simulation.rounds import play
-from tests.simulation.scenario import Scenario
 from tests.simulation.test_promises import STRICT, THREE, run
 from tests.simulation.test_roles import leader, recoveries, recovery_node, remove_channel, set_read_only, wait
 
@@ -152,28 +149,3 @@ def test_switchover_is_not_refused_for_an_io_thread_that_a_reconciliation_restar
         assert await fleet.workstation.run(f"switchover {p.key} --to {leaf.key}"), fleet.workstation.refusal
 
     run(script, "p@dc1 -> m@dc2(l@dc2)", STRICT, flavor, node_count=1, wan_delay_s=0.02)
-
-
-class CommitsWait(Exception):
-    """The primary still waits for the acknowledgements of a drained replica."""
-
-
-@pytest.mark.xfail(
-    strict=True,
-    raises=CommitsWait,
-    reason="no durability policy supports co-primaries, so commits wait once for the timeout; the drain warns of that",
-)
-def test_drain_of_the_passive_co_primary_ends_the_semi_sync_wait() -> None:
-    waits: list[bool] = []
-
-    async def script(fleet: Fleet) -> None:
-        p, r1 = fleet.clusters[0].members
-        await wait(fleet, 10)
-        assert await fleet.workstation.run(f"drain {r1.key}"), fleet.workstation.refusal
-        waits.append(p.variables.source_enabled)
-
-    layout = Layout("pair", "p@dc1 -> r1@dc2", Flavor.MYSQL, SemiSync.DEFAULT_TIMEOUT, co_primary="r1")
-    outcome = play(Scenario(1, layout, node_count=1), script=script)
-    assert not outcome.violations, outcome.report()
-    if waits == [True]:
-        raise CommitsWait

@@ -280,6 +280,25 @@ async def test_planned_work_ends_the_wait_beforehand(lab: Lab, tmp_path: Path, f
         assert not await writer.lost_ids(replica)
 
 
+async def test_drain_suspends_semi_sync_that_an_operator_has_set_up(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True)
+    primary, replica = fleet
+    timeout = f"rpl_semi_sync_{'master' if flavor is Flavor.MARIADB else 'source'}_timeout"
+    await primary.execute(f"SET GLOBAL {timeout} = 9000")
+    async with suite_of(fleet, tmp_path) as suite:
+        pair = Pair(fleet, suite, await named_shop(suite, fleet))
+        await pair.operator.run("policy set shop --mode act --reason test")
+        with pair.writing() as writer:
+            await pair.commits(writer)
+            assert "switches semi-sync off" in " ".join((await pair.operator.run("drain {r}", within_s=90)).split())
+            assert not await waits_for_replica(primary)
+            await replica.restart()
+            await pair.commits(writer)
+            await pair.operator.run("undrain {r}", within_s=90)
+            assert await waits_for_replica(primary)
+            assert await primary.query(f"SELECT 1 FROM DUAL WHERE @@{timeout} = 9000")
+
+
 async def test_smallest_installation_is_degraded_or_fails_over_but_never_both(flavor: Flavor) -> None:
     layout = Layout("pair", "p@dc1 -> r@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY)
     async with deploy(layout) as sites:

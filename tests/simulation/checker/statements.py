@@ -271,8 +271,9 @@ class Statements:
             acknowledgers = [other for other in acknowledgers if sites[other.host] != sites[primary.host]]
         is_strict = all(policy.is_strict for policy in truth.orders.policies)
         is_waiting = primary.variables.source_enabled and (server.channel.acknowledges or is_strict)
-        # Without a durability, the drain of an only replica warns that commits wait once for the stock timeout.
-        is_waiting &= not (durabilities == {""} and len(others) == 1 and primary.variables.timeout_s <= 10)
+        # If primacy may not end a wait that no durability manages, the drain warns of the stock timeout.
+        may_fall_back = durabilities == {""} and len(others) == 1 and primary.variables.timeout_s <= 10
+        is_waiting &= not (may_fall_back and truth.orders.may_be_hands_off)
         # A co-primary without writes of its own only returns to the primary what that has sent.
         served = [other for other in staying if other is not primary or not server.data.rows <= primary.data.rows]
         if server is primary or any(other.channel.receives_from(server) for other in served):

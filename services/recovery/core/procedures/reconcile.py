@@ -37,6 +37,7 @@ from services.recovery.core.safety.degradation import find_replicas_nearly_in_sy
 from services.recovery.core.safety.durability import (
     applier_waits_forever,
     choose_semi_sync,
+    drain_suspends_stored_wait,
     get_enforced_durability,
     has_restarted_or_changed_role,
     imports_asynchronously,
@@ -162,7 +163,8 @@ def _list_goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
         has_role = server.key == primary.key or (server.sources and not server.leads)
         if server.reading.last_check_valid and has_role and not is_excluded:
             goal = choose_semi_sync(situation, primary, server, direct=primary.key in server.sources)
-            if goal and (is_enforced or has_restarted_or_changed_role(situation, server)):
+            is_suspended = server.key == primary.key and drain_suspends_stored_wait(situation, primary)
+            if goal and (is_enforced or is_suspended or has_restarted_or_changed_role(situation, server)):
                 yield server, goal
             elif server.key != primary.key and applier_waits_forever(situation.snapshot, server):
                 yield server, SetSemiSync(source=False, replica=server.semi_sync.replica_enabled)
@@ -190,7 +192,8 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
 
     # Commits start to wait only if they can complete, unless strict durability was in force before.
     must_wait = situation.policy.is_strict and situation.cluster.remembered.strict
-    has_non_strict_wait = durability is not None and not durability.is_strict and primary.semi_sync.source_enabled
+    may_fall_back = not durability.is_strict if durability else drain_suspends_stored_wait(situation, primary)
+    has_non_strict_wait = may_fall_back and primary.semi_sync.source_enabled
     is_degraded = is_still_degraded(situation)
     stays_released = is_degraded and situation.policy.may_degrade
     if (

@@ -155,7 +155,7 @@ def choose_semi_sync(
 
     `direct` is whether `server` replicates directly from `primary`, or is about to.
 
-    - Without a durability policy, the stored state is restored.
+    - Without a durability policy, the stored state is restored, unless a drain suspends the primary's wait.
     - A replica acknowledges if it is direct and suitable, unless it is drained and enough others acknowledge.
     - The primary does not wait under `async`, or under `semi-sync` while its only suitable replica is drained.
     - Otherwise the primary waits. It keeps the present wait count as far as there are suitable replicas, and gets a
@@ -200,6 +200,22 @@ def is_only_replica_drained(situation: Situation, primary: Instance) -> bool:
     return len(suitable) == 1 and suitable <= drained
 
 
+def drain_suspends_stored_wait(situation: Situation, primary: Instance) -> bool:
+    """Return whether the wait that an operator has set up, without a durability policy, is off during a drain.
+
+    Commits would otherwise stall for the whole timeout when the only replica stops, and then fall back anyway.
+    A timeout above the stock value shows that the operator does not want that fallback, so such a wait stays.
+    """
+    state, timeout = situation.cluster.remembered, primary.semi_sync.timeout
+    is_restorable = situation.policy.durability is None and bool(state.wait_count) and not why_unsupported(situation)
+    falls_back = timeout is not None and max(timeout, state.timeout.ToTimedelta()) <= STOCK_TIMEOUT
+    if not (is_restorable and falls_back and is_only_replica_drained(situation, primary)):
+        return False
+    # The operator may let a replica acknowledge that primacy would not choose, such as a delayed one.
+    others = (replica for replica in situation.direct_replicas if replica.key != primary.key)
+    return all(replica.key in situation.cluster.drained for replica in others if is_acknowledging(replica))
+
+
 def _is_excused_by_drain(situation: Situation, primary: Instance, server: Instance) -> bool:
     """Return whether a drained server need not acknowledge commits, because enough other replicas do."""
     cluster = situation.cluster
@@ -230,6 +246,8 @@ def _choose_stored_semi_sync(
     if not state.wait_count:
         return None
     if server.key == primary.key:
+        if drain_suspends_stored_wait(situation, primary):
+            return SetSemiSync(source=False)
         return SetSemiSync(True, None, state.wait_count, state.timeout.ToTimedelta(), state.wait_point or None)
     # Only a former acknowledger or the former primary acknowledges again, if it has the plugin.
     took_part = server.key in {*situation.cluster.acknowledgers, key_from_proto(state.primary)}
@@ -313,7 +331,10 @@ def applier_waits_forever(snapshot: TopologySnapshot, replica: Instance) -> bool
 
 
 def has_restarted_or_changed_role(situation: Situation, server: Instance) -> bool:
-    """Return whether a server has restarted or changed its role since primacy last stored the semi-sync state."""
+    """Return whether a server has restarted or changed its role since primacy last stored the semi-sync state.
+
+    If that state has no time (see `build_state_before_step`), every server counts as restarted.
+    """
     has_restarted = started_after(server, situation.cluster.remembered.read_time.ToDatetime(UTC))
     return has_restarted or server.key in situation.cluster.reassigned
 
@@ -340,18 +361,24 @@ def get_remembered_channel(state: DurabilityState) -> ReplicationChannel | None:
 
 
 def build_state_before_step(cluster: Cluster, step: Step) -> DurabilityState | None:
-    """Return the state to store before a step first enables strict durability; None for any other step.
+    """Return the state to store before a step changes the primary's wait in one of two ways; None for any other step.
 
-    Clients rely on the wait from its first commit, so every later recovery must restore it before writes.
-    The state has no primary and no time, so it proves nothing about earlier writes. `build_durability_state` replaces
-    it once the replicas are in sync.
+    - The step first enables strict durability. Clients rely on the wait from its first commit, so every later recovery
+      must restore it before writes. The state has no primary, so it proves nothing about earlier writes.
+    - The step suspends a wait that an operator has set up. That must not be stored as the operator's choice, however
+      the drain ends, so the wait is restored as after a restart.
+
+    The state has no time. `build_durability_state` replaces it once the wait is in force.
     """
-    waits = (switch for switch in step.get_operations(SetSemiSync) if switch.source and switch.timeout == FOREVER)
-    if cluster.remembered.strict or not cluster.policy.is_strict or not any(waits):
-        return None
-    state = DurabilityState()
+    state, switches = DurabilityState(), step.get_operations(SetSemiSync)
     state.CopyFrom(cluster.remembered)
-    state.cluster_id, state.strict, state.primary = cluster.cluster_id, True, ""
+    enables_strict = any(switch.source and switch.timeout == FOREVER for switch in switches)
+    is_on_primary = step.instance is not None and cluster.role_of(step.instance) is Role.PRIMARY
+    disables_wait = is_on_primary and any(switch.source is False for switch in switches)
+    if enables_strict and cluster.policy.is_strict and not state.strict:
+        state.cluster_id, state.strict, state.primary = cluster.cluster_id, True, ""
+    elif not (disables_wait and cluster.policy.durability is None and state.wait_count):
+        return None
     state.ClearField("read_time")
     return state
 

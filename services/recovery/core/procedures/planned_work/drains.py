@@ -44,7 +44,9 @@ from services.recovery.core.safety.durability import (
     RECOMMENDED_DEGRADE_AFTER,
     STOCK_TIMEOUT,
     choose_semi_sync,
+    drain_suspends_stored_wait,
     get_enforced_durability,
+    has_restarted_or_changed_role,
     is_acknowledging,
     is_only_replica_drained,
 )
@@ -159,7 +161,11 @@ def _warn_of_single_copy(context: JobContext, keys: Collection[InstanceKey]) -> 
     if not semi_sync.source_enabled or len(copies - leaving) > 1:
         return ()
     warning = f"warning: until {', '.join(map(str, keys))} is back in service, new writes may have only one copy"
-    if get_enforced_durability(context.situation) is None:
+    situation = replace(context.situation, cluster=context.cluster.with_drained(leaving))
+    primary = next(map(context.server, copies - leaving), context.primary)  # A switchover may come first.
+    if context.is_reconciled and drain_suspends_stored_wait(situation, primary):
+        warning += f"; primacy switches semi-sync off on {primary.key} for that time"
+    elif get_enforced_durability(situation) is None:
         warning += f"; when it stops, commits wait once for the semi-sync timeout of {value_text(semi_sync.timeout)}"
     return (warning,)
 
@@ -310,6 +316,12 @@ def _wait_until_unused(context: JobContext, drains: Sequence[DrainedServer]) -> 
             is_awaited = (is_acknowledging(server) or is_listed) and not _is_wait_disabled_on_purpose(context)
             if get_enforced_durability(situation) and _is_reconciled(context, server) and is_awaited:
                 yield Waiting(f"{server.key} still acknowledges commits")
+            if (
+                context.is_reconciled
+                and primary.semi_sync.source_enabled
+                and drain_suspends_stored_wait(situation, primary)
+            ):
+                yield Waiting(f"commits on {primary.key} still wait for {server.key}")
         drain_time = max(entry.begin_time, context.record.publish_time or entry.begin_time)
         discovered = context.discovered.at(server.key)
         if (discovered is not None and discovered.downtime is None) or context.now < drain_time + _READER_DRAIN_TIME:
@@ -500,7 +512,12 @@ def _wait_for_durability(context: JobContext) -> Waiting | None:
     primary, durability = context.primary, get_enforced_durability(context.situation)
     if len(find_replicas_in_service(context.situation)) < (primary.semi_sync.wait_for_replica_count or 1):
         return None
-    if durability and context.is_reconciled and (context.cluster.is_degraded or not primary.semi_sync.source_enabled):
+    is_due = (
+        context.cluster.is_degraded or not primary.semi_sync.source_enabled
+        if durability
+        else _can_restore_stored_wait(context.situation)
+    )
+    if is_due and context.is_reconciled:
         return Waiting(f"commits on {primary.key} do not wait for a replica yet")
     is_reported = any(cause.reason == FindingKind.DURABILITY_REDUCED.code for cause in context.conditions)
     if durability is None:
@@ -508,6 +525,16 @@ def _wait_for_durability(context: JobContext) -> Waiting | None:
     else:
         is_in_force = not why_not_in_force(durability, primary, context.situation.servers)
     return Waiting(f"checking {primary.key}", primary.key) if is_reported and is_in_force else None
+
+
+def _can_restore_stored_wait(situation: Situation) -> bool:
+    """Return whether a reconciliation is about to give the primary its stored wait back, as after a drain."""
+    primary = situation.primary
+    goal = choose_semi_sync(situation, primary, primary)
+    if goal is None or not goal.source or primary.semi_sync.source_enabled is not False:
+        return False
+    has_enough = sum(map(is_acknowledging, situation.direct_replicas)) >= (goal.replica_count or 1)
+    return has_enough and has_restarted_or_changed_role(situation, primary)
 
 
 # Joining and leaving.
