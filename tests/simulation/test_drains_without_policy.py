@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 
 import pytest
 
 from lab.sites import Layout, OptionFile, SemiSync
+from services.recovery.core.model.step import RecoveryKind
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Scenario
-from tests.simulation.test_roles import restart_nodes, run, wait
+from tests.simulation.test_roles import recoveries, restart_nodes, run, wait
 from tests.simulation.test_stories import fail, status
 
 pytestmark = pytest.mark.parametrize("flavor", Flavor)
@@ -67,6 +70,46 @@ def test_wait_returns_although_no_server_has_restarted(flavor: Flavor, is_forced
         await wait(fleet, 60)
         assert not p.variables.source_enabled
         p.variables.source_enabled = True
+
+    play_on_pair(script, flavor)
+
+
+@pytest.mark.parametrize("co_primary", ["", "r1"], ids=["pair", "co-primaries"])
+def test_roll_stops_no_server_that_commits_wait_for(flavor: Flavor, co_primary: str) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster = fleet.clusters[0]
+
+        async def restart(key: InstanceKey) -> None:
+            assert not cluster.rightful.variables.source_enabled
+            server = next(member for member in cluster.members if member.key == key)
+            await fail(fleet, server, 5)
+            server.start()
+
+        assert await fleet.workstation.roll(cluster.cluster_id, restart) == ""
+        assert cluster.rightful.variables.source_enabled
+
+    play_on_pair(script, flavor, co_primary=co_primary)
+
+
+@pytest.mark.parametrize("is_wait_off", [False, True])
+def test_wait_returns_after_the_loss_of_the_leader_in_the_drain(flavor: Flavor, is_wait_off: bool) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1 = fleet.clusters[0].members
+        earlier_count = len(recoveries(fleet, RecoveryKind.RECONCILE))
+
+        def is_due() -> bool:
+            has_begun = len(recoveries(fleet, RecoveryKind.RECONCILE)) > earlier_count
+            return not p.variables.source_enabled if is_wait_off else has_begun
+
+        drain = asyncio.create_task(fleet.workstation.run(f"drain {r1.key}"))
+        async with asyncio.timeout(30):
+            while not is_due():  # noqa: ASYNC110  Simulated time.
+                await asyncio.sleep(0.0005)
+        await restart_nodes(fleet)
+        await drain
+        assert not p.variables.source_enabled
+        await run(fleet, f"undrain {r1.key}")
+        assert p.variables.source_enabled
 
     play_on_pair(script, flavor)
 
