@@ -5,13 +5,21 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.model.operations import StopReplica
+from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.steps.command import StepResult
-from services.recovery.execute.channels import temporary_net_timeout
+from services.recovery.core.steps.reconnect import PendingStopResult
+from services.recovery.execute.channels import receives, temporary_net_timeout
+from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.runtime.clock import sleep
+from services.shared.topology.key import InstanceKey
 
 _MAX_NET_TIMEOUT: Final = timedelta(seconds=5)
+_USUAL_STOP: Final = timedelta(seconds=5.5)
+"""A semi-synchronous IO thread of MariaDB logs in to its source before it ends, and by default waits 5 s for that. It
+takes longer only if its DNS lookup hangs."""
 _THREAD_START_S: Final = 0.25
 """`START REPLICA` returns just before the new thread reads the net timeout, and nothing shows when it has."""
 
@@ -38,5 +46,31 @@ def _restart(work: AnyWork) -> StepResult:
     for operation in step.operations:
         if risk := why_not_reconnect(work.read(), step.source):
             return work.failed(risk)
-        work.send_all((operation,))
+        if not isinstance(operation, StopReplica):
+            work.send_all((operation,))
+        elif not _stop(work, operation, step.source):
+            error, remaining = "its IO thread has not stopped yet", work.sql(*step.operations)
+            return PendingStopResult(work.number, StepState.FAILED, error=error, remaining=remaining)
     return work.done("its IO thread was restarted")
+
+
+def _stop(work: AnyWork, stop: StopReplica, source: InstanceKey) -> bool:
+    """Stop an IO thread; return whether it has stopped in time.
+
+    A cancellation ends the wait only after the usual duration of a stop, because the thread then stays stopped.
+
+    Raises:
+        GivenUp: The recovery was cancelled.
+    """
+    earlier_steps = (step for step in work.command.recovery.steps if step.number < work.number)
+    is_repeated = any((step.kind, step.instance) == (StepKind.RECONNECT, work.instance.key) for step in earlier_steps)
+    sender, first_wait = work.session.connection_id, work.limits.stop if is_repeated else _USUAL_STOP
+    with work.attempt(*work.command.step.operations):
+        if work.send_or_leave(stop, first_wait):
+            return True
+    for _ in polls(work.limits.stopping - first_wait):
+        # MariaDB ignores a start until the statement has ended.
+        if not receives(work.read(), source) and all(client.id != sender for client in work.clients()):
+            return True
+        work.guard.check_wait()
+    return False

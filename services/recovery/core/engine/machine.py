@@ -92,6 +92,7 @@ _CANCELLABLE: Final = (
     run_switchover,
     rejoin_server,
     rebuild_server,
+    reconnect_replicas,
     change_topology,
 )
 

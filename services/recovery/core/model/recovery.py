@@ -257,7 +257,8 @@ class Recovery:
         """Whether this recovery yields to a recovery that restores writes. A switchover does until it blocks writes."""
         if self.kind is RecoveryKind.SWITCHOVER:
             return self.last_step(StepKind.BLOCK) is None
-        return self.kind.attaches or self.kind.reconciles or self.kind is RecoveryKind.TOPOLOGY_CHANGE
+        is_routine = self.kind.attaches or self.kind.reconciles
+        return is_routine or self.kind in (RecoveryKind.TOPOLOGY_CHANGE, RecoveryKind.RECONNECT)
 
     def admits_purge(self, server: InstanceKey) -> bool:
         """Return whether a purge of a server's binary logs may run as a further step of this recovery.

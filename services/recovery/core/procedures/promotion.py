@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import Final
 
 from services.recovery.core.candidates.outcome import find_only_in_relay_log
 from services.recovery.core.cluster.situation import Situation
@@ -75,6 +74,7 @@ from services.recovery.core.steps.detach import detach_step
 from services.recovery.core.steps.fence import final_fence_step, is_held_up_by_own_commits
 from services.recovery.core.steps.promote import PromoteResult, move_events_operations, promote_step
 from services.recovery.core.steps.publish import RouteResult
+from services.recovery.core.steps.reconnect import MAX_STOP_ATTEMPTS
 from services.recovery.core.steps.repoint import (
     ErrantResult,
     RepointCommand,
@@ -92,10 +92,6 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED
 from services.shared.topology.value import altered
-
-_MAX_STOP_ATTEMPTS: Final = 10
-"""Attempts, of 8 s each, at a step that needs stopped replication. MariaDB 11.8 takes a minute (`slave_net_timeout`) to
-stop an IO thread that is connecting to a vanished host."""
 
 
 def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedure[None]:
@@ -491,7 +487,7 @@ def _start_partner_channel(run: Run, promote_result: StepResult | None) -> Proce
     for start in promote.get_operations(StartReplica):
         operations = StopReplica(Threads.IO, start.channel), start
         step = make_step(run.successor, StepKind.RECONNECT, operations, source=promote.source)
-        for _ in range(_MAX_STOP_ATTEMPTS):
+        for _ in range(MAX_STOP_ATTEMPTS):
             if run.is_done(step.kind, step.instance) or not (yield from execute(step)).remaining:
                 break
 
@@ -659,7 +655,7 @@ def _complete_steps(run: Run, steps: Sequence[Step | Command]) -> Procedure[None
     A replica whose re-point fails is recorded as lost. Other failures are only recorded in their steps.
     """
     commands = [command for command in map(as_command, steps) if not run.is_done(command.kind, command.step.instance)]
-    for attempts_left in reversed(range(_MAX_STOP_ATTEMPTS)):
+    for attempts_left in reversed(range(MAX_STOP_ATTEMPTS)):
         # `commands` is emptied, and collects the steps for the next attempt. An empty batch returns at once.
         results, commands = list(zip(commands, (yield Together(commands)), strict=True)), []
         for command, result in results:

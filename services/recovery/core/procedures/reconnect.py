@@ -13,20 +13,30 @@ from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.servers.positions import find_channel
-from services.recovery.core.steps.reconnect import reconnect_step
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.reconnect import MAX_STOP_ATTEMPTS, PendingStopResult, reconnect_step
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 
 
 def reconnect_replicas(run: Run) -> Procedure[None]:
-    """Restart the replicas' IO threads. The recovery succeeds if at least one step does."""
+    """Restart the replicas' IO threads. The recovery succeeds if at least one step does.
+
+    A step is repeated while its stop is pending, or the replica would stay stopped although its source may return. A
+    failover does not wait for that: it cancels this recovery.
+    """
     plan = run.accept(plan_reconnect(run.situation()))
     run.update(loss=plan.loss)
-    results = yield Together(plan.steps)
-    if not any(result.done for result in results):
-        raise Abort(
-            "; ".join(f"{step.instance}: {result.error}" for step, result in zip(plan.steps, results, strict=True))
-        )
+    steps = plan.steps
+    results: dict[InstanceKey | None, StepResult] = {}
+    for _ in range(MAX_STOP_ATTEMPTS):
+        results.update(zip((step.instance for step in steps), (yield Together(steps)), strict=True))
+        steps = tuple(step for step in steps if isinstance(results[step.instance], PendingStopResult))
+        if not steps:
+            break
+    if not any(result.done for result in results.values()):
+        raise Abort("; ".join(f"{replica}: {result.error}" for replica, result in results.items()))
     run.end(RecoveryState.SUCCEEDED)
 
 

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import timedelta
+from typing import Final
 
 from services.recovery.core.model.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.model.sequences import find_channel_name
 from services.recovery.core.model.step import Step, StepKind, make_step
-from services.recovery.core.steps.command import Command
+from services.recovery.core.steps.command import Command, StepResult
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+
+MAX_STOP_ATTEMPTS: Final = 10
+"""Attempts, of 8 s each, at a step that needs stopped replication. MariaDB 11.8 takes a minute (`slave_net_timeout`) to
+stop an IO thread that is connecting to a vanished host."""
 
 
 class ReconnectCommand(Command):
@@ -17,6 +23,11 @@ class ReconnectCommand(Command):
 
     kind = StepKind.RECONNECT
     hold = timedelta(seconds=15)
+
+
+@dataclass(frozen=True, slots=True)
+class PendingStopResult(StepResult):
+    """The IO thread is still stopping. The server completes that stop, and only a further step starts it again."""
 
 
 def reconnect_step(replica: Instance, source: InstanceKey) -> Step:
