@@ -90,6 +90,9 @@ class _ModelAdapter:
     def lookup_hangs(self, key: InstanceKey) -> bool:
         return False  # The model has no name server.
 
+    def is_unresolvable(self, key: InstanceKey, go_on: Callable[[], None]) -> bool:
+        return False
+
     def end_statement(self, key: InstanceKey, connection_id: int) -> None:
         """Kill a clone; in the model, any other statement that waits ends with its session."""
         world = self._world

@@ -57,6 +57,13 @@ class Adapter(Protocol):
     def lookup_hangs(self, key: InstanceKey) -> bool:
         """Return whether this node's name server does not respond to a lookup of a server; blocks up to a second."""
 
+    def is_unresolvable(self, key: InstanceKey, go_on: Callable[[], None]) -> bool:
+        """Return whether DNS is down, and not just slow, for a server's name on this node; blocks for some seconds.
+
+        Args:
+            go_on: Called during the wait; it may raise an exception to end it.
+        """
+
     def end_statement(self, key: InstanceKey, connection_id: int) -> None:
         """Kill the statement of a session if it still holds the lock of executors, or raise `MysqlError`."""
 

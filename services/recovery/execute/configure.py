@@ -19,6 +19,7 @@ from services.recovery.core.model.operations import (
     Threads,
     find_started_threads,
 )
+from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.servers.positions import has_applied_relay_log, has_received
 from services.recovery.core.steps.command import StepResult
@@ -31,12 +32,14 @@ from services.shared.mysql.privileges import INSERT_PLUGIN
 from services.shared.registry.durability import never_falls_back
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import InstanceKey, is_address
 
 
 def configure(work: AnyWork) -> StepResult:
     """Send the operations of a step without deleting a relay log; return the server as it is afterwards."""
     step = work.command.step
+    if risk := _risk_to_connection(work):
+        raise StepFailed(risk, step.operations)
     for ending in step.get_operations(EndDegradation):  # Commits must not wait while a replica catches up.
         _await_receipt(work, ending.replicas)
     for index, operation in enumerate(step.operations):
@@ -64,6 +67,28 @@ def configure(work: AnyWork) -> StepResult:
     if Threads.IO in find_started_threads(step.operations):
         await_replicating(work, work.instance.sources[0], work.limits.connect_wait)
     return work.done(step.purpose, work.session.read_configuration(work.read()))
+
+
+def _risk_to_connection(work: AnyWork) -> str:
+    """Return why routine work must not restart an IO thread now; empty if it may, or the step does not.
+
+    A connected replica needs no DNS. After a restart it could not connect until DNS is back, and under strict
+    durability no commit would complete. This node's resolver is only evidence for that of the replica, so the restart
+    goes ahead if commits already lack a replica, or the replica is drained.
+    """
+    command, replica = work.command, work.instance
+    is_routine = command.recovery.kind in (RecoveryKind.RECONCILE, RecoveryKind.TOPOLOGY_CHANGE)
+    if not (is_routine and command.step.get_operations(StopReplica)) or (
+        replica.downtime and replica.downtime.is_drain
+    ):
+        return ""
+    for channel in replica.channels:
+        source = work.session.servers().at(channel.source)
+        is_awaited = source is not None and source.semi_sync.lacks_replicas and source.semi_sync.source_status
+        may_lose = channel.io_state is ThreadState.ON and not (is_awaited or is_address(channel.endpoint.host))
+        if may_lose and work.adapter.is_unresolvable(channel.endpoint, work.guard.check_wait):
+            return f"not now: it could not connect again, because DNS does not resolve {channel.endpoint.host}"
+    return ""
 
 
 def _confirm_in_sync(work: AnyWork, ending: EndDegradation) -> None:

@@ -167,6 +167,22 @@ class AddressCache:
         left_s = lookup.start_s + timeout_s - self._clock_s()
         return left_s <= 0 or not wait([lookup], left_s).done
 
+    def is_unresolvable(self, key: InstanceKey, timeout_s: float, go_on: Callable[[], None]) -> bool:
+        """Return whether DNS is down for a name that has resolved before: a lookup fails, or takes too long.
+
+        A deleted name is no outage of DNS, and neither is one that this process could never resolve.
+
+        Args:
+            timeout_s: Counts from the start of a running lookup.
+            go_on: Called during the wait; it may raise an exception to end it.
+        """
+        was_resolved, lookup = key in self._last, self._lookup_of(key)
+        while not wait([lookup], _SLOW_LOOKUP_S).done and was_resolved:
+            go_on()
+            if self._clock_s() - lookup.start_s > timeout_s:
+                return True
+        return was_resolved and key in self._last and lookup.exception() is not None
+
     def _lookup_of(self, key: InstanceKey) -> _Lookup:
         """Return the running lookup of a name, or start one."""
         with self._lock:

@@ -31,6 +31,8 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _LOOKUP_S: Final = 1.0
+_SLOW_LOOKUP_S: Final = 6.0
+"""If the first name server is down, glibc asks the second one after 5 s."""
 _SIDE_BUDGET: Final = timedelta(milliseconds=200)
 
 _MAX_LOG_START_TIMES: Final = 10_000
@@ -136,6 +138,9 @@ class MysqlAdapter:
 
     def lookup_hangs(self, key: InstanceKey) -> bool:
         return ADDRESSES.lookup_hangs(key, _LOOKUP_S)
+
+    def is_unresolvable(self, key: InstanceKey, go_on: Callable[[], None]) -> bool:
+        return ADDRESSES.is_unresolvable(key, _SLOW_LOOKUP_S, go_on)
 
     def end_statement(self, key: InstanceKey, connection_id: int) -> None:
         short = _SIDE_BUDGET

@@ -50,6 +50,51 @@ def test_lookup_that_the_resolver_is_about_to_give_up_counts_as_hanging() -> Non
     assert not AddressCache(look_up).lookup_hangs(KEY, timeout_s=30)  # An error at once is a response.
 
 
+@pytest.mark.parametrize(
+    ("was_resolved", "error_number", "is_outage"),
+    [
+        (True, socket.EAI_AGAIN, True),
+        (True, socket.EAI_NONAME, False),
+        (False, socket.EAI_AGAIN, False),
+        (True, 0, False),
+    ],
+    ids=["fails", "deleted", "never-resolved", "works"],
+)
+def test_only_the_failure_of_a_known_name_is_an_outage(was_resolved: bool, error_number: int, is_outage: bool) -> None:
+    error_numbers = [error_number, 0] if was_resolved else [error_number]
+
+    def look_up(_: InstanceKey) -> Addresses:
+        if number := error_numbers.pop():
+            raise socket.gaierror(number, "failure")
+        return [(socket.AF_INET, ("192.0.2.1", KEY.port))]
+
+    cache = AddressCache(look_up, lambda: 0)
+    if was_resolved:
+        assert not cache.lookup_hangs(KEY, timeout_s=30)
+    assert cache.is_unresolvable(KEY, 6, lambda: None) is is_outage
+
+
+@pytest.mark.parametrize(("duration_s", "is_outage"), [(5, False), (7, True)])
+def test_slow_lookup_is_an_outage_only_after_the_timeout(duration_s: float, is_outage: bool) -> None:
+    responds, times_s = threading.Event(), [0.0]
+
+    def look_up(_: InstanceKey) -> Addresses:
+        responds.wait()
+        return [(socket.AF_INET, ("192.0.2.1", KEY.port))]
+
+    def pass_time() -> None:
+        times_s.append(duration_s)
+        if len(times_s) > 2:
+            responds.set()
+
+    cache = AddressCache(look_up, lambda: times_s[-1])
+    responds.set()
+    assert not cache.lookup_hangs(KEY, timeout_s=30)
+    responds.clear()
+    assert cache.is_unresolvable(KEY, 6, pass_time) is is_outage
+    responds.set()
+
+
 def test_address_outlasts_an_outage_of_dns_while_it_accepts_connections() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         records, now_s = [(socket.AF_INET, server.getsockname())], 0

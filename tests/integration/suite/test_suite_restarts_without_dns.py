@@ -1,0 +1,140 @@
+"""Restarts of an IO thread whose source has a name, while DNS fails. Each runs this module in a network of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import grpc
+import pytest
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from lab import Flavor, Fleet, Lab
+from lab.eventually import eventually
+from lab.nodes.operator import Operator, is_read_only, suite_of
+from lab.nodes.suite import Suite
+from tests.support.name_server import NameServer, Response, name_server, require_isolated_python
+
+pytestmark = pytest.mark.timeout(400)
+HEARTBEAT_S = 5
+"""Two heartbeats take longer than the failure timeout, so they prove a failure only during its connection test."""
+
+
+@dataclass
+class Pair:
+    fleet: Fleet
+    suite: Suite
+    dns: NameServer
+
+    async def until(self, condition: Callable[[], Awaitable[object]]) -> None:
+        await eventually(condition, within=90, retry_on=grpc.aio.AioRpcError, message=self.suite.logs)
+
+    async def run(self, command: str) -> None:
+        await Operator(self.suite, self.fleet).run(command)
+
+    async def ended(self, kind: pb.RecoveryKind.ValueType) -> list[pb.Recovery]:
+        """Wait for the end of a recovery of a kind, and return all that have ended."""
+
+        async def list_ended() -> list[pb.Recovery]:
+            recoveries = await self.suite.node(1).recoveries()
+            return [recovery for recovery in recoveries if recovery.kind == kind and recovery.HasField("end_time")]
+
+        await self.until(list_ended)
+        return await list_ended()
+
+    async def has_heartbeat(self, period_s: int) -> bool:
+        (channel,) = (await self.suite.node(1).instances())[self.fleet["r"].endpoint].channels
+        return channel.HasField("last_heartbeat_time") and channel.heartbeat_period.ToSeconds() == period_s
+
+
+@asynccontextmanager
+async def named_pair(directory: Path, flavor: Flavor) -> AsyncIterator[Pair]:
+    async with name_server(directory, "timeout:20 attempts:1") as dns, Lab() as lab:
+        p, r = fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True, options=["--bind-address=0.0.0.0"])
+        is_mariadb = flavor is Flavor.MARIADB
+        source, change = ("MASTER", "CHANGE MASTER") if is_mariadb else ("SOURCE", "CHANGE REPLICATION SOURCE")
+        await p.execute(f"SET GLOBAL rpl_semi_sync_{source}_timeout = 1000")
+        await r.execute(
+            "STOP REPLICA",
+            f"SET GLOBAL {'slave' if is_mariadb else 'replica'}_net_timeout = 60",
+            f"{change} TO {source}_HOST = 'p.test', {source}_HEARTBEAT_PERIOD = {HEARTBEAT_S}",
+            "START REPLICA",
+        )
+        async with suite_of(fleet, directory) as suite:
+            pair = Pair(fleet, suite, dns)
+            await pair.until(suite.node(1).primaries)
+            await pair.until(partial(pair.has_heartbeat, HEARTBEAT_S))
+            yield pair
+
+
+async def replica_is_started_after_a_slow_connection_test(pair: Pair, response: Response) -> None:
+    """A semi-synchronous IO thread of MariaDB looks its source up before it ends, so its stop outlasts a step."""
+    p, r = pair.fleet
+    await pair.run("server rule set {r} must-not")
+    pair.dns.faults = {"p": response}
+    p.stop()
+    await pair.ended(pb.RECOVERY_KIND_RECONNECT)
+    pair.dns.faults = {}
+    p.resume()
+    await p.execute("INSERT INTO app.writes (id) VALUES (1)")
+    await pair.until(partial(r.query, "SELECT id FROM app.writes"))
+
+
+async def failover_cancels_a_slow_connection_test(pair: Pair, response: Response) -> None:
+    p, r = pair.fleet
+    pair.dns.faults = {"p": response}
+    p.stop()
+    (test,) = await pair.ended(pb.RECOVERY_KIND_RECONNECT)
+    assert test.state == pb.Recovery.STATE_CANCELLED, test
+
+    async def is_promoted() -> bool:
+        return not await is_read_only(r)
+
+    await pair.until(is_promoted)
+
+
+async def new_policy_keeps_the_replica_connected(pair: Pair, response: Response) -> None:
+    p, _ = pair.fleet
+    pair.dns.faults = {"p": response}
+    await pair.run("policy set fleet --durability strict --reason test")
+    reconciliations = await pair.ended(pb.RECOVERY_KIND_RECONCILE)
+    await p.execute("INSERT INTO app.writes (id) VALUES (1)")
+    assert "DNS does not resolve p.test" in reconciliations[-1].error, reconciliations
+    pair.dns.faults = {}
+    await pair.until(partial(pair.has_heartbeat, 1))
+
+
+@pytest.mark.parametrize(
+    ("scenario", "flavor", "response"),
+    [
+        pytest.param(scenario.__name__, flavor, response, marks=getattr(pytest.mark, flavor.value))
+        for scenario, flavor, response in [
+            (replica_is_started_after_a_slow_connection_test, Flavor.MARIADB, Response.NONE),
+            (failover_cancels_a_slow_connection_test, Flavor.MARIADB, Response.NONE),
+            (new_policy_keeps_the_replica_connected, Flavor.MARIADB, Response.NONE),
+            (new_policy_keeps_the_replica_connected, Flavor.MYSQL, Response.SERVFAIL),
+        ]
+    ],
+)
+async def test_restart(lab: Lab, tmp_path: Path, scenario: str, flavor: Flavor, response: Response) -> None:
+    python = require_isolated_python()
+    await lab.deploy("p", flavor=flavor)  # A download needs the machine's network.
+    module = "tests.integration.suite.test_suite_restarts_without_dns"
+    command = *python, "-m", module, str(tmp_path), scenario, flavor.value, response.name
+    result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
+    assert not result.returncode, result.stderr
+
+
+async def main(directory: str, scenario: str, flavor: str, response: str) -> None:
+    async with named_pair(Path(directory), Flavor(flavor)) as pair:
+        await globals()[scenario](pair, Response[response])
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))
