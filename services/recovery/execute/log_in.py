@@ -11,11 +11,16 @@ from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.log_in import is_visit
 from services.recovery.execute.interpreter import interpret
 from services.recovery.execute.work import AnyWork, StepFailed
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import is_address
 
 
 def log_in(work: AnyWork) -> StepResult:
-    """Connect a server to the target. A replica whose applier is held up is skipped: it could not be stopped."""
+    """Connect a server to the target. A replica that could not be stopped in time is skipped."""
     operations, before = work.command.step.operations, work.session.read_settings(work.read())
+    if _would_stop_in_lookup(work, before):
+        return StepResult(work.number, StepState.SKIPPED, "it cannot be stopped in time, because DNS hangs")
     try:
         interpret(work, work.command.step.get_operations(WaitForTransactions), before)
     except StepFailed:
@@ -31,3 +36,13 @@ def log_in(work: AnyWork) -> StepResult:
     channel = find_channel(state, successor)
     at = f" at {channel.endpoint}" if channel is not None and channel.endpoint != successor else ""
     return work.done(f"has logged in to {successor}{at}", state)
+
+
+def _would_stop_in_lookup(work: AnyWork, replica: Instance) -> bool:
+    """Return whether a stop would wait for DNS: a semi-synchronous IO thread of MariaDB first looks its source up."""
+    if not (work.session.dialect.mariadb and work.session.read_semi_sync(replica).semi_sync.replica_enabled):
+        return False
+    channel, adapter = find_channel(replica, work.command.recovery.failed), work.adapter
+    if channel is None or channel.io_state is not ThreadState.ON or is_address(channel.endpoint.host):
+        return False
+    return adapter.lookup_hangs(channel.endpoint) and adapter.is_unresolvable(channel.endpoint, work.guard.check_wait)

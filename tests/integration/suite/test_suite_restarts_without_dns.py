@@ -27,7 +27,7 @@ HEARTBEAT_S = 5
 
 
 @dataclass
-class Pair:
+class Cluster:
     fleet: Fleet
     suite: Suite
     dns: NameServer
@@ -36,7 +36,7 @@ class Pair:
         await eventually(condition, within=90, retry_on=grpc.aio.AioRpcError, message=self.suite.logs)
 
     async def run(self, command: str) -> None:
-        await Operator(self.suite, self.fleet).run(command)
+        await Operator(self.suite, self.fleet).run(command, within_s=120)
 
     async def ended(self, kind: pb.RecoveryKind.ValueType) -> list[pb.Recovery]:
         """Wait for the end of a recovery of a kind, and return all that have ended."""
@@ -54,86 +54,100 @@ class Pair:
 
 
 @asynccontextmanager
-async def named_pair(directory: Path, flavor: Flavor) -> AsyncIterator[Pair]:
+async def named_cluster(directory: Path, flavor: Flavor, topology: str) -> AsyncIterator[Cluster]:
     async with name_server(directory, "timeout:20 attempts:1") as dns, Lab() as lab:
-        p, r = fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True, options=["--bind-address=0.0.0.0"])
+        p, *replicas = fleet = await lab.deploy(
+            topology, flavor=flavor, semi_sync=True, options=["--bind-address=0.0.0.0"]
+        )
         is_mariadb = flavor is Flavor.MARIADB
         source, change = ("MASTER", "CHANGE MASTER") if is_mariadb else ("SOURCE", "CHANGE REPLICATION SOURCE")
         await p.execute(f"SET GLOBAL rpl_semi_sync_{source}_timeout = 1000")
-        await r.execute(
-            "STOP REPLICA",
-            f"SET GLOBAL {'slave' if is_mariadb else 'replica'}_net_timeout = 60",
-            f"{change} TO {source}_HOST = 'p.test', {source}_HEARTBEAT_PERIOD = {HEARTBEAT_S}",
-            "START REPLICA",
-        )
+        for replica in replicas:
+            await replica.execute(
+                "STOP REPLICA",
+                f"SET GLOBAL {'slave' if is_mariadb else 'replica'}_net_timeout = 60",
+                f"{change} TO {source}_HOST = 'p.test', {source}_HEARTBEAT_PERIOD = {HEARTBEAT_S}",
+                "START REPLICA",
+            )
         async with suite_of(fleet, directory) as suite:
-            pair = Pair(fleet, suite, dns)
-            await pair.until(suite.node(1).primaries)
-            await pair.until(partial(pair.has_heartbeat, HEARTBEAT_S))
-            yield pair
+            cluster = Cluster(fleet, suite, dns)
+            await cluster.until(suite.node(1).primaries)
+            await cluster.until(partial(cluster.has_heartbeat, HEARTBEAT_S))
+            yield cluster
 
 
-async def replica_is_started_after_a_slow_connection_test(pair: Pair, response: Response) -> None:
+async def replica_is_started_after_a_slow_connection_test(cluster: Cluster, response: Response) -> None:
     """A semi-synchronous IO thread of MariaDB looks its source up before it ends, so its stop outlasts a step."""
-    p, r = pair.fleet
-    await pair.run("server rule set {r} must-not")
-    pair.dns.faults = {"p": response}
+    p, r = cluster.fleet
+    await cluster.run("server rule set {r} must-not")
+    cluster.dns.faults = {"p": response}
     p.stop()
-    await pair.ended(pb.RECOVERY_KIND_RECONNECT)
-    pair.dns.faults = {}
+    await cluster.ended(pb.RECOVERY_KIND_RECONNECT)
+    cluster.dns.faults = {}
     p.resume()
     await p.execute("INSERT INTO app.writes (id) VALUES (1)")
-    await pair.until(partial(r.query, "SELECT id FROM app.writes"))
+    await cluster.until(partial(r.query, "SELECT id FROM app.writes"))
 
 
-async def failover_cancels_a_slow_connection_test(pair: Pair, response: Response) -> None:
-    p, r = pair.fleet
-    pair.dns.faults = {"p": response}
+async def failover_cancels_a_slow_connection_test(cluster: Cluster, response: Response) -> None:
+    p, r = cluster.fleet
+    cluster.dns.faults = {"p": response}
     p.stop()
-    (test,) = await pair.ended(pb.RECOVERY_KIND_RECONNECT)
+    (test,) = await cluster.ended(pb.RECOVERY_KIND_RECONNECT)
     assert test.state == pb.Recovery.STATE_CANCELLED, test
 
     async def is_promoted() -> bool:
         return not await is_read_only(r)
 
-    await pair.until(is_promoted)
+    await cluster.until(is_promoted)
 
 
-async def new_policy_keeps_the_replica_connected(pair: Pair, response: Response) -> None:
-    p, _ = pair.fleet
-    pair.dns.faults = {"p": response}
-    await pair.run("policy set fleet --durability strict --reason test")
-    reconciliations = await pair.ended(pb.RECOVERY_KIND_RECONCILE)
+async def new_policy_keeps_the_replica_connected(cluster: Cluster, response: Response) -> None:
+    p, _ = cluster.fleet
+    cluster.dns.faults = {"p": response}
+    await cluster.run("policy set fleet --durability strict --reason test")
+    reconciliations = await cluster.ended(pb.RECOVERY_KIND_RECONCILE)
     await p.execute("INSERT INTO app.writes (id) VALUES (1)")
     assert "DNS does not resolve p.test" in reconciliations[-1].error, reconciliations
-    pair.dns.faults = {}
-    await pair.until(partial(pair.has_heartbeat, 1))
+    cluster.dns.faults = {}
+    await cluster.until(partial(cluster.has_heartbeat, 1))
+
+
+async def switchover_moves_a_replica_only_after_the_promotion(cluster: Cluster, response: Response) -> None:
+    p, r, sibling = cluster.fleet
+    cluster.dns.faults = {"p": response}
+    await cluster.run(f"switchover p.test:{p.port} --to {{r}}")
+    await r.execute("INSERT INTO app.writes (id) VALUES (1)")
+    await cluster.until(partial(sibling.query, "SELECT id FROM app.writes"))
 
 
 @pytest.mark.parametrize(
-    ("scenario", "flavor", "response"),
+    ("scenario", "topology", "flavor", "response"),
     [
-        pytest.param(scenario.__name__, flavor, response, marks=getattr(pytest.mark, flavor.value))
-        for scenario, flavor, response in [
-            (replica_is_started_after_a_slow_connection_test, Flavor.MARIADB, Response.NONE),
-            (failover_cancels_a_slow_connection_test, Flavor.MARIADB, Response.NONE),
-            (new_policy_keeps_the_replica_connected, Flavor.MARIADB, Response.NONE),
-            (new_policy_keeps_the_replica_connected, Flavor.MYSQL, Response.SERVFAIL),
+        pytest.param(scenario.__name__, topology, flavor, response, marks=getattr(pytest.mark, flavor.value))
+        for scenario, topology, flavor, response in [
+            (replica_is_started_after_a_slow_connection_test, "p -> r", Flavor.MARIADB, Response.NONE),
+            (failover_cancels_a_slow_connection_test, "p -> r", Flavor.MARIADB, Response.NONE),
+            (new_policy_keeps_the_replica_connected, "p -> r", Flavor.MARIADB, Response.NONE),
+            (new_policy_keeps_the_replica_connected, "p -> r", Flavor.MYSQL, Response.SERVFAIL),
+            (switchover_moves_a_replica_only_after_the_promotion, "p -> r sibling", Flavor.MARIADB, Response.NONE),
         ]
     ],
 )
-async def test_restart(lab: Lab, tmp_path: Path, scenario: str, flavor: Flavor, response: Response) -> None:
+async def test_restart(
+    lab: Lab, tmp_path: Path, scenario: str, topology: str, flavor: Flavor, response: Response
+) -> None:
     python = require_isolated_python()
     await lab.deploy("p", flavor=flavor)  # A download needs the machine's network.
     module = "tests.integration.suite.test_suite_restarts_without_dns"
-    command = *python, "-m", module, str(tmp_path), scenario, flavor.value, response.name
+    command = *python, "-m", module, str(tmp_path), scenario, topology, flavor.value, response.name
     result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
     assert not result.returncode, result.stderr
 
 
-async def main(directory: str, scenario: str, flavor: str, response: str) -> None:
-    async with named_pair(Path(directory), Flavor(flavor)) as pair:
-        await globals()[scenario](pair, Response[response])
+async def main(directory: str, scenario: str, topology: str, flavor: str, response: str) -> None:
+    async with named_cluster(Path(directory), Flavor(flavor), topology) as cluster:
+        await globals()[scenario](cluster, Response[response])
 
 
 if __name__ == "__main__":
