@@ -170,18 +170,21 @@ class AddressCache:
     def is_unresolvable(self, key: InstanceKey, timeout_s: float, go_on: Callable[[], None]) -> bool:
         """Return whether DNS is down for a name that has resolved before: a lookup fails, or takes too long.
 
-        A deleted name is no outage of DNS, and neither is one that this process could never resolve.
+        A deleted name is no outage of DNS, and neither is one without a cached or stored address.
 
         Args:
             timeout_s: Counts from the start of a running lookup.
             go_on: Called during the wait; it may raise an exception to end it.
         """
-        was_resolved, lookup = key in self._last, self._lookup_of(key)
-        while not wait([lookup], _SLOW_LOOKUP_S).done and was_resolved:
+        server = self.known_server(key)
+        if key not in self._last and (server is None or not server.addresses):
+            return False
+        lookup = self._lookup_of(key)
+        while not wait([lookup], _SLOW_LOOKUP_S).done:
             go_on()
             if self._clock_s() - lookup.start_s > timeout_s:
                 return True
-        return was_resolved and key in self._last and lookup.exception() is not None
+        return lookup.exception() is not None and key not in self._deleted
 
     def _lookup_of(self, key: InstanceKey) -> _Lookup:
         """Return the running lookup of a name, or start one."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -15,7 +16,7 @@ import grpc
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from lab import Flavor, Fleet, Lab
+from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, is_read_only, suite_of
 from lab.nodes.suite import Suite
@@ -24,6 +25,10 @@ from tests.support.name_server import NameServer, Response, name_server, require
 pytestmark = pytest.mark.timeout(400)
 HEARTBEAT_S = 5
 """Two heartbeats take longer than the failure timeout, so they prove a failure only during its connection test."""
+
+
+def endpoint_of(server: LabInstance) -> str:
+    return f"{server.name}.test:{server.port}"
 
 
 @dataclass
@@ -36,7 +41,9 @@ class Cluster:
         await eventually(condition, within=90, retry_on=grpc.aio.AioRpcError, message=self.suite.logs)
 
     async def run(self, command: str) -> None:
-        await Operator(self.suite, self.fleet).run(command, within_s=120)
+        """Run a command in which `{p}` stands for the endpoint of the server `p`."""
+        endpoints = {server.name: endpoint_of(server) for server in self.fleet}
+        await Operator(self.suite, self.fleet).run(command.format(**endpoints), within_s=120)
 
     async def ended(self, kind: pb.RecoveryKind.ValueType) -> list[pb.Recovery]:
         """Wait for the end of a recovery of a kind, and return all that have ended."""
@@ -48,17 +55,21 @@ class Cluster:
         await self.until(list_ended)
         return await list_ended()
 
+    async def has_addresses(self) -> bool:
+        return all(server.addresses for server in (await self.suite.node(1).instances()).values())
+
     async def has_heartbeat(self, period_s: int) -> bool:
-        (channel,) = (await self.suite.node(1).instances())[self.fleet["r"].endpoint].channels
+        (channel,) = (await self.suite.node(1).instances())[endpoint_of(self.fleet["r"])].channels
         return channel.HasField("last_heartbeat_time") and channel.heartbeat_period.ToSeconds() == period_s
 
 
 @asynccontextmanager
 async def named_cluster(directory: Path, flavor: Flavor, topology: str) -> AsyncIterator[Cluster]:
     async with name_server(directory, "timeout:20 attempts:1") as dns, Lab() as lab:
-        p, *replicas = fleet = await lab.deploy(
-            topology, flavor=flavor, semi_sync=True, options=["--bind-address=0.0.0.0"]
-        )
+        options = {
+            name: ["--bind-address=0.0.0.0", f"--report-host={name}.test"] for name in re.findall(r"\w+", topology)
+        }
+        p, *replicas = fleet = await lab.deploy(topology, flavor=flavor, semi_sync=True, options_for=options)
         is_mariadb = flavor is Flavor.MARIADB
         source, change = ("MASTER", "CHANGE MASTER") if is_mariadb else ("SOURCE", "CHANGE REPLICATION SOURCE")
         await p.execute(f"SET GLOBAL rpl_semi_sync_{source}_timeout = 1000")
@@ -69,10 +80,11 @@ async def named_cluster(directory: Path, flavor: Flavor, topology: str) -> Async
                 f"{change} TO {source}_HOST = 'p.test', {source}_HEARTBEAT_PERIOD = {HEARTBEAT_S}",
                 "START REPLICA",
             )
-        async with suite_of(fleet, directory) as suite:
+        async with suite_of(fleet, directory, list(map(endpoint_of, fleet))) as suite:
             cluster = Cluster(fleet, suite, dns)
             await cluster.until(suite.node(1).primaries)
             await cluster.until(partial(cluster.has_heartbeat, HEARTBEAT_S))
+            await cluster.until(cluster.has_addresses)
             yield cluster
 
 
@@ -114,9 +126,9 @@ async def new_policy_keeps_the_replica_connected(cluster: Cluster, response: Res
 
 
 async def switchover_moves_a_replica_only_after_the_promotion(cluster: Cluster, response: Response) -> None:
-    p, r, sibling = cluster.fleet
+    _, r, sibling = cluster.fleet
     cluster.dns.faults = {"p": response}
-    await cluster.run(f"switchover p.test:{p.port} --to {{r}}")
+    await cluster.run("switchover {p} --to {r}")
     await r.execute("INSERT INTO app.writes (id) VALUES (1)")
     await cluster.until(partial(sibling.query, "SELECT id FROM app.writes"))
 
