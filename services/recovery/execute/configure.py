@@ -78,9 +78,8 @@ def _risk_to_connection(work: AnyWork) -> str:
     """
     command, replica = work.command, work.instance
     is_routine = command.recovery.kind in (RecoveryKind.RECONCILE, RecoveryKind.TOPOLOGY_CHANGE)
-    if not (is_routine and command.step.get_operations(StopReplica)) or (
-        replica.downtime and replica.downtime.is_drain
-    ):
+    is_drained = replica.downtime is not None and replica.downtime.is_drain
+    if not is_routine or is_drained or not command.step.get_operations(StopReplica):
         return ""
     for channel in replica.channels:
         source = work.session.servers().at(channel.source)
