@@ -27,6 +27,14 @@ HEARTBEAT_S = 5
 """Two heartbeats take longer than the failure timeout, so they prove a failure only during its connection test."""
 
 
+DISCONNECTED = 3
+"""The exit code of a scenario in which primacy has disconnected a working replica."""
+
+
+class Disconnected(Exception):
+    """primacy has restarted an IO thread that cannot connect again."""
+
+
 def endpoint_of(server: LabInstance) -> str:
     return f"{server.name}.test:{server.port}"
 
@@ -125,6 +133,26 @@ async def new_policy_keeps_the_replica_connected(cluster: Cluster, response: Res
     await cluster.until(partial(cluster.has_heartbeat, 1))
 
 
+async def new_policy_meets_a_name_that_only_the_replica_uses(cluster: Cluster, response: Response) -> None:
+    _, r = cluster.fleet
+    await r.execute("STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'alias.test'", "START REPLICA")
+
+    async def is_connected() -> bool:
+        (status,) = await r.query("SHOW REPLICA STATUS")
+        return bool(status["Replica_IO_Running"] == "Yes")
+
+    async def is_seen() -> bool:
+        (channel,) = (await cluster.suite.node(1).instances())[endpoint_of(r)].channels
+        return "alias.test" in str(channel) and await is_connected()
+
+    await cluster.until(is_seen)
+    cluster.dns.faults = {"alias": response}
+    await cluster.run("policy set fleet --durability strict --reason test")
+    await cluster.ended(pb.RECOVERY_KIND_RECONCILE)
+    if not await is_connected():
+        sys.exit(DISCONNECTED)
+
+
 async def switchover_moves_a_replica_only_after_the_promotion(cluster: Cluster, response: Response) -> None:
     _, r, sibling = cluster.fleet
     cluster.dns.faults = {"p": response}
@@ -144,6 +172,22 @@ async def switchover_moves_a_replica_only_after_the_promotion(cluster: Cluster, 
             (new_policy_keeps_the_replica_connected, "p -> r", Flavor.MYSQL, Response.SERVFAIL),
             (switchover_moves_a_replica_only_after_the_promotion, "p -> r sibling", Flavor.MARIADB, Response.NONE),
         ]
+    ]
+    + [
+        pytest.param(
+            new_policy_meets_a_name_that_only_the_replica_uses.__name__,
+            "p -> r",
+            Flavor.MYSQL,
+            Response.SERVFAIL,
+            marks=[
+                pytest.mark.mysql,
+                pytest.mark.xfail(
+                    strict=True,
+                    raises=Disconnected,
+                    reason="the leader sees only the failure of names that it uses itself, so strict commits then wait",
+                ),
+            ],
+        )
     ],
 )
 async def test_restart(
@@ -154,6 +198,8 @@ async def test_restart(
     module = "tests.integration.suite.test_suite_restarts_without_dns"
     command = *python, "-m", module, str(tmp_path), scenario, topology, flavor.value, response.name
     result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
+    if result.returncode == DISCONNECTED:
+        raise Disconnected
     assert not result.returncode, result.stderr
 
 
