@@ -40,9 +40,12 @@ def log_in(work: AnyWork) -> StepResult:
 
 def _would_stop_in_lookup(work: AnyWork, replica: Instance) -> bool:
     """Return whether a stop would wait for DNS: a semi-synchronous IO thread of MariaDB first looks its source up."""
-    if not (work.session.dialect.mariadb and work.session.read_semi_sync(replica).semi_sync.replica_enabled):
-        return False
     channel, adapter = find_channel(replica, work.command.recovery.failed), work.adapter
     if channel is None or channel.io_state is not ThreadState.ON or is_address(channel.endpoint.host):
         return False
-    return adapter.lookup_hangs(channel.endpoint) and adapter.is_unresolvable(channel.endpoint, work.guard.check_wait)
+    return (
+        work.session.dialect.mariadb
+        and adapter.lookup_hangs(channel.endpoint)
+        and bool(work.session.read_semi_sync(replica).semi_sync.replica_enabled)
+        and adapter.is_unresolvable(channel.endpoint, work.guard.check_wait)
+    )
