@@ -41,7 +41,7 @@ local STANDINGS = {
 local gateways = {} -- Names of the servers of the relay.
 local failures = {} -- How often the stream of each gateway has ended, or could not be opened.
 local clusters = {} -- By name: the backends, the last report of each gateway, and the route in force.
-local logins = {} -- The last login at each address: when it has ended, and its problem.
+local logins = {} -- The last login at each address: when it has ended, its problem, and who has asked for it.
 local starting = true
 local unsaved = false
 local last_check = 0 -- The latest time at which a held connection will be checked.
@@ -363,20 +363,21 @@ local function why_no_greeting(socket, address, on_connection)
 end
 
 -- Returns why `enable_only` could not route writes to a server, if it could not, and whether to check it again is safe.
-local function why_unreachable(backend, endpoint, address)
+local function why_unreachable(backend, endpoint, address, asker)
     local server = backend.enabled[endpoint] or backend.servers[endpoint]
     if not server and (address == "" or #backend.spares == 0) then
         return "it has no address or no spare server for it"
     end
     address = address == "" and server:get_addr() or address .. endpoint:match(":%d+$")
-    -- All gateways ask at the same time, and share one login.
+    -- All gateways ask at the same time, and share one login. One that asks again wants to know what is true now.
     local login = logins[address]
-    if not login or (login.ended and now() > login.ended + SHARED_S) then
-        login = {}
+    if not login or (login.ended and (login.askers[asker] or now() > login.ended + SHARED_S)) then
+        login = { askers = {} }
         logins[address] = login
         login.problem, login.is_repeatable = with_socket(why_no_greeting, address)
         login.ended = now()
     end
+    login.askers[asker] = true
     while not login.ended do
         core.msleep(2)
     end
@@ -395,7 +396,7 @@ local function answer(gateway, line)
     local cluster = clusters[name]
     if cluster then
         core.register_task(function()
-            local problem, is_repeatable = why_unreachable(cluster.primary, endpoint, address)
+            local problem, is_repeatable = why_unreachable(cluster.primary, endpoint, address, gateway)
             local primary = cluster.route and cluster.route.primary:match("^(.*)=") or ""
             local query = "?answer=" .. id .. "&primary=" .. primary .. "&error=" .. encoded(problem or "")
             query = query .. "&age=" .. math.floor((now() - cluster.routed_at) * 1000)
@@ -417,7 +418,7 @@ local function watch_primary(cluster)
         local endpoint, server = next(cluster.primary.enabled)
         local stats = server and server:get_stats() or {}
         if stats.stot and last.stot and stats.stot > last.stot and stats.bin == last.bin then
-            local problem = why_unreachable(cluster.primary, endpoint, "")
+            local problem = why_unreachable(cluster.primary, endpoint, "", cluster)
             if problem and REJECTS_HOST[problem:match("^error (%d+)")] then
                 for _, gateway in ipairs(gateways) do
                     -- A gateway of 0.2.0 takes this for the answer to an unknown question.
