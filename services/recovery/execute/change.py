@@ -9,20 +9,18 @@ from services.recovery.core.model.operations import (
     PurgeBinaryLogs,
     SetChannelTimers,
     SetSemiSync,
-    StopReplica,
     Wait,
     WaitForBatch,
     WaitForClients,
     find_channel_by_name,
 )
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.steps.change import STOP_PENDING
 from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.client_drain import drain_readers
 from services.recovery.execute.configure import configure
 from services.recovery.execute.interpreter import interpret
 from services.recovery.execute.purge import purge
-from services.recovery.execute.work import AnyWork, StepFailed, StillStopping, describe
+from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import ConnectionLost, ServerTimeout
 
 
@@ -48,10 +46,8 @@ def change(work: AnyWork) -> StepResult:
             return work.done(f"it already replicated from {step.source}")
     try:
         interpret(work, step.operations, before)
-    except StepFailed as failed:
+    except StepFailed:
         work.session.close()  # It may be inside a transaction, and a rollback would use it too.
-        if isinstance(failed.refusal, StillStopping) and isinstance(failed.remaining[0], StopReplica):
-            return replace(work.failed(failed.error, failed.remaining), outcome=STOP_PENDING)
         raise
     except (ServerTimeout, ConnectionLost) as lost:
         if step.repeatable or lost.endpoint != str(work.session.key):

@@ -591,7 +591,7 @@ def _run(work: AnyWork) -> StepResult:
         return _EXECUTORS[type(work.command)](work)
     except StepFailed as failed:
         _require_new_privileges(work.session, failed.refusal)
-        return work.failed(failed.error, failed.remaining)
+        return work.result_of(failed)
     except MysqlError as error:
         _require_new_privileges(work.session, error)
         is_own = error.endpoint == str(work.session.key)

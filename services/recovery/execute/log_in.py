@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 
 from services.recovery.core.model.operations import WaitForTransactions
 from services.recovery.core.model.step import StepState
@@ -31,7 +32,7 @@ def log_in(work: AnyWork) -> StepResult:
         if is_visit(work.command.step, work.command.recovery.failed):
             with suppress(StepFailed):  # Commits wait for this replica. The rollback repeats its return.
                 interpret(work, work.command.step.undo, work.session.read_settings(work.read()))
-        return work.failed(failed.error, reading=work.read())
+        return replace(work.result_of(failed), remaining=(), reading=work.read())
     state, successor = work.read(), work.command.successor
     channel = find_channel(state, successor)
     at = f" at {channel.endpoint}" if channel is not None and channel.endpoint != successor else ""

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.operations import StopReplica
-from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.model.errors import GivenUp
+from services.recovery.core.model.operations import StopReplica, Threads, find_started_threads
+from services.recovery.core.model.step import STOP_PENDING, StepKind
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.reconnect import PendingStopResult
-from services.recovery.execute.channels import receives, temporary_net_timeout
+from services.recovery.execute.channels import change_to_address, receives, temporary_net_timeout
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.runtime.clock import sleep
@@ -43,24 +44,23 @@ def reconnect(work: AnyWork) -> StepResult:
 def _restart(work: AnyWork) -> StepResult:
     step = work.command.step
     assert step.source is not None
-    for operation in step.operations:
-        if risk := why_not_reconnect(work.read(), step.source):
-            return work.failed(risk)
-        if not isinstance(operation, StopReplica):
-            work.send_all((operation,))
-        elif not _stop(work, operation, step.source):
-            error, remaining = "its IO thread has not stopped yet", work.sql(*step.operations)
-            return PendingStopResult(work.number, StepState.FAILED, error=error, remaining=remaining)
-    return work.done("its IO thread was restarted")
+    stop, start = step.operations
+    assert isinstance(stop, StopReplica)
+    if risk := why_not_reconnect(work.read(), step.source):
+        return work.failed(risk)
+    if not _stop(work, stop, step.source):
+        return replace(work.failed("its IO thread has not stopped yet", step.operations), outcome=STOP_PENDING)
+    if risk := why_not_reconnect(state := work.read(), step.source):
+        return work.failed(risk)
+    has_address = Threads.SQL in find_started_threads((start,)) and change_to_address(work, state, step.source)
+    work.send_all((start,))
+    return work.done(f"its IO thread was restarted{' with the address of its source' if has_address else ''}")
 
 
 def _stop(work: AnyWork, stop: StopReplica, source: InstanceKey) -> bool:
     """Stop an IO thread; return whether it has stopped in time.
 
-    A cancellation ends the wait only after the usual duration of a stop, because the thread then stays stopped.
-
-    Raises:
-        GivenUp: The recovery was cancelled.
+    A cancellation ends the wait only after the usual duration of a stop, because the thread then stops later.
     """
     earlier_steps = (step for step in work.command.recovery.steps if step.number < work.number)
     is_repeated = any((step.kind, step.instance) == (StepKind.RECONNECT, work.instance.key) for step in earlier_steps)
@@ -72,5 +72,8 @@ def _stop(work: AnyWork, stop: StopReplica, source: InstanceKey) -> bool:
         # MariaDB ignores a start until the statement has ended.
         if not receives(work.read(), source) and all(client.id != sender for client in work.clients()):
             return True
-        work.guard.check_wait()
+        try:
+            work.guard.check_wait()
+        except GivenUp:
+            break
     return False

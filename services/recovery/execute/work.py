@@ -35,7 +35,7 @@ from services.recovery.core.model.operations import (
     Threads,
     render_sql,
 )
-from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.model.step import STOP_PENDING, StepKind, StepState
 from services.recovery.core.servers.replicate_from import choose_source_endpoint
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.repoint import list_replicas_with_hung_lookup
@@ -290,6 +290,11 @@ class Work(Generic[CommandT_co]):
 
     def failed(self, error: str, remaining: Sequence[Operation] = (), reading: Instance | None = None) -> StepResult:
         return StepResult(self.number, StepState.FAILED, error=error, remaining=self.sql(*remaining), reading=reading)
+
+    def result_of(self, failed: StepFailed) -> StepResult:
+        """Return the result of a failure, which says if the server still completes a stop."""
+        is_pending = isinstance(failed.refusal, StillStopping) and isinstance(failed.remaining[0], StopReplica)
+        return replace(self.failed(failed.error, failed.remaining), outcome=STOP_PENDING if is_pending else "")
 
     def later(self, failed: StepFailed) -> StepResult:
         """Return the result that postpones the step if replication has not stopped yet; otherwise raise the error."""

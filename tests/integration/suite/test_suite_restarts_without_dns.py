@@ -15,24 +15,19 @@ from pathlib import Path
 import grpc
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
+from primacy.topology.v1 import topology_pb2
 
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, is_read_only, suite_of
 from lab.nodes.suite import Suite
+from services.shared.topology.key import is_address
 from tests.support.name_server import NameServer, Response, name_server, require_isolated_python
 
 pytestmark = pytest.mark.timeout(400)
 HEARTBEAT_S = 5
 """Two heartbeats take longer than the failure timeout, so they prove a failure only during its connection test."""
-
-
-DISCONNECTED = 3
-"""The exit code of a scenario in which primacy has disconnected a working replica."""
-
-
-class Disconnected(Exception):
-    """primacy has restarted an IO thread that cannot connect again."""
+_STATUS_COLUMNS = (("Source_Host", "Master_Host"), ("Replica_IO_Running", "Slave_IO_Running"))
 
 
 def endpoint_of(server: LabInstance) -> str:
@@ -48,10 +43,10 @@ class Cluster:
     async def until(self, condition: Callable[[], Awaitable[object]]) -> None:
         await eventually(condition, within=90, retry_on=grpc.aio.AioRpcError, message=self.suite.logs)
 
-    async def run(self, command: str) -> None:
+    async def run(self, command: str, code: int = 0) -> None:
         """Run a command in which `{p}` stands for the endpoint of the server `p`."""
         endpoints = {server.name: endpoint_of(server) for server in self.fleet}
-        await Operator(self.suite, self.fleet).run(command.format(**endpoints), within_s=120)
+        await Operator(self.suite, self.fleet).run(command.format(**endpoints), code=code, within_s=120)
 
     async def ended(self, kind: pb.RecoveryKind.ValueType) -> list[pb.Recovery]:
         """Wait for the end of a recovery of a kind, and return all that have ended."""
@@ -133,24 +128,56 @@ async def new_policy_keeps_the_replica_connected(cluster: Cluster, response: Res
     await cluster.until(partial(cluster.has_heartbeat, 1))
 
 
-async def new_policy_meets_a_name_that_only_the_replica_uses(cluster: Cluster, response: Response) -> None:
-    _, r = cluster.fleet
-    await r.execute("STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'alias.test'", "START REPLICA")
-
-    async def is_connected() -> bool:
-        (status,) = await r.query("SHOW REPLICA STATUS")
-        return bool(status["Replica_IO_Running"] == "Yes")
+async def use_alias(cluster: Cluster, replica: LabInstance) -> None:
+    """Give a replica a name for the primary that the nodes do not connect to."""
+    source, change = ("MASTER", "MASTER") if replica.flavor is Flavor.MARIADB else ("SOURCE", "REPLICATION SOURCE")
+    await replica.execute("STOP REPLICA", f"CHANGE {change} TO {source}_HOST = 'alias.test'", "START REPLICA")
 
     async def is_seen() -> bool:
-        (channel,) = (await cluster.suite.node(1).instances())[endpoint_of(r)].channels
-        return "alias.test" in str(channel) and await is_connected()
+        (channel,) = (await cluster.suite.node(1).instances())[endpoint_of(replica)].channels
+        return "alias.test" in str(channel) and channel.io_state == topology_pb2.THREAD_STATE_ON
 
     await cluster.until(is_seen)
+
+
+async def await_strict_commit(cluster: Cluster) -> None:
+    """Wait until the replica has reconnected by address, and has acknowledged a commit."""
+    p, r = cluster.fleet
+
+    async def is_connected_by_address() -> bool:
+        (status,) = await r.query("SHOW REPLICA STATUS")
+        host, is_running = (status.get(new) or status[old] for new, old in _STATUS_COLUMNS)
+        return is_address(host) and is_running == "Yes"
+
+    await cluster.until(is_connected_by_address)
+    await p.execute("INSERT INTO app.writes (id) VALUES (1)")
+
+
+async def new_policy_meets_a_name_that_only_the_replica_uses(cluster: Cluster, response: Response) -> None:
+    await use_alias(cluster, cluster.fleet["r"])
     cluster.dns.faults = {"alias": response}
     await cluster.run("policy set fleet --durability strict --reason test")
+    await await_strict_commit(cluster)
+
+
+async def strict_replica_restarts(cluster: Cluster, response: Response) -> None:
+    await cluster.run("policy set fleet --durability strict --reason test")
     await cluster.ended(pb.RECOVERY_KIND_RECONCILE)
-    if not await is_connected():
-        sys.exit(DISCONNECTED)
+    cluster.dns.faults = {"p": response}
+    await cluster.fleet["r"].restart()
+    await await_strict_commit(cluster)
+
+
+async def failed_switchover_leaves_no_replica_stopped(cluster: Cluster, response: Response) -> None:
+    """The leader does not see that the lookup of the sibling hangs, so its stop outlasts the switchover."""
+    p, _, sibling = cluster.fleet
+    await use_alias(cluster, sibling)
+    cluster.dns.faults = {"alias": response}
+    await cluster.run("switchover {p} --to {r}", code=1)
+    await cluster.ended(pb.RECOVERY_KIND_STOPPED_REPLICA)
+    cluster.dns.faults = {}
+    await p.execute("INSERT INTO app.writes (id) VALUES (1)")
+    await cluster.until(partial(sibling.query, "SELECT id FROM app.writes"))
 
 
 async def switchover_moves_a_replica_only_after_the_promotion(cluster: Cluster, response: Response) -> None:
@@ -170,24 +197,13 @@ async def switchover_moves_a_replica_only_after_the_promotion(cluster: Cluster, 
             (failover_cancels_a_slow_connection_test, "p -> r", Flavor.MARIADB, Response.NONE),
             (new_policy_keeps_the_replica_connected, "p -> r", Flavor.MARIADB, Response.NONE),
             (new_policy_keeps_the_replica_connected, "p -> r", Flavor.MYSQL, Response.SERVFAIL),
+            (new_policy_meets_a_name_that_only_the_replica_uses, "p -> r", Flavor.MYSQL, Response.SERVFAIL),
+            (new_policy_meets_a_name_that_only_the_replica_uses, "p -> r", Flavor.MARIADB, Response.NONE),
+            (strict_replica_restarts, "p -> r", Flavor.MYSQL, Response.NONE),
+            (strict_replica_restarts, "p -> r", Flavor.MARIADB, Response.SERVFAIL),
+            (failed_switchover_leaves_no_replica_stopped, "p -> r sibling", Flavor.MARIADB, Response.NONE),
             (switchover_moves_a_replica_only_after_the_promotion, "p -> r sibling", Flavor.MARIADB, Response.NONE),
         ]
-    ]
-    + [
-        pytest.param(
-            new_policy_meets_a_name_that_only_the_replica_uses.__name__,
-            "p -> r",
-            Flavor.MYSQL,
-            Response.SERVFAIL,
-            marks=[
-                pytest.mark.mysql,
-                pytest.mark.xfail(
-                    strict=True,
-                    raises=Disconnected,
-                    reason="the leader sees only the failure of names that it uses itself, so strict commits then wait",
-                ),
-            ],
-        )
     ],
 )
 async def test_restart(
@@ -198,8 +214,6 @@ async def test_restart(
     module = "tests.integration.suite.test_suite_restarts_without_dns"
     command = *python, "-m", module, str(tmp_path), scenario, topology, flavor.value, response.name
     result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
-    if result.returncode == DISCONNECTED:
-        raise Disconnected
     assert not result.returncode, result.stderr
 
 

@@ -249,7 +249,7 @@ async def test_late_stop_of_a_move_is_undone_unless_it_was_ordered(flavor: Flavo
                 await operator.run(f"server replication {order} {{held}}", code=1)
 
             start = await ended_of_kind(suite, pb.RECOVERY_KIND_STOPPED_REPLICA, moved)
-            assert start.description == "a failed topology change has stopped its replication"
+            assert start.description == "a failed or cancelled step has stopped its replication"
             await soon(partial(is_replicating, moved))
             await soon(partial(has_cause, suite, moved, ""))
             await soon(partial(has_cause, suite, held, "operator"))

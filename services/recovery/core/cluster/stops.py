@@ -77,7 +77,7 @@ def classify_stop(record: MemberRecord, replica: Instance) -> StopCause | None:
 
 
 def _classify_own_stop(record: MemberRecord, replica: Instance) -> StopCause | None:
-    """Return how far the stop of a failed topology change has got; None: there is no such stop, or it is over.
+    """Return how far the stop of a failed step has got; None: there is no such stop, or it is over.
 
     Both threads are shown as running while the stop waits for the applier, which lags meanwhile. If it no longer lags,
     replication was started again between two probes.
@@ -89,6 +89,8 @@ def _classify_own_stop(record: MemberRecord, replica: Instance) -> StopCause | N
     if has_restarted or channel.applier_errors or channel.runs_until or channel.sql_delay:
         return None
     if channel.sql_state is ThreadState.OFF and channel.io_state is not ThreadState.CONNECTING:
+        return StopCause.FAILED_CHANGE
+    if record.stop_cause is StopCause.FAILED_CHANGE and channel.io_state is ThreadState.OFF:
         return StopCause.FAILED_CHANGE
     has_caught_up = channel.replicating and channel.lag is not None and channel.lag < _MIN_LAG_OF_BLOCKED_APPLIER
     is_stopping = record.stop_cause is StopCause.STOPPING and channel.io_state is not ThreadState.OFF

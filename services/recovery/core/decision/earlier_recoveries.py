@@ -22,11 +22,13 @@ from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED
 from services.recovery.core.decision.registry_gates import Closed, GateContext
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockerKind, Finding
+from services.recovery.core.model.operations import StopReplica, Threads, find_started_threads
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.model.step import STOP_PENDING, RecoveryKind, RecoveryState, StepState
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import moment
 from services.shared.registry.policy import value_text
+from services.shared.topology.key import InstanceKey
 
 CIRCUIT_BREAKER_RESET: Final = by_hand("review the recent recoveries").then(
     advised.acknowledge_all().that("ends the pause")
@@ -149,6 +151,28 @@ primacy never gives up, because a network fault or a lock can end at any time. T
 so that the starts do not fill the journal.
 """
 START_PERIOD: Final = timedelta(hours=1)
+
+
+_MAX_IO_STOP: Final = timedelta(minutes=5)
+"""Far longer than the DNS lookups and connection attempts that can delay the stop of an IO thread."""
+
+
+def has_pending_io_stop(replica: InstanceKey, context: GateContext) -> bool:
+    """Return whether a recent recovery has sent a stop to an IO thread, and gave up before it could start it again.
+
+    No probe shows such a stop until it has ended, and it then looks like an operator's. Topology changes do not count,
+    because they may be meant to stop the thread: see `StopCause.STOPPING`.
+    """
+    recent = (record for record in context.records if context.now - (record.close_time or context.now) < _MAX_IO_STOP)
+    is_pending = False
+    for record in sorted(recent, key=lambda record: record.close_time or context.now):
+        for step in (step for step in record.recovery.steps if step.instance == replica):
+            stops, started_threads = step.get_operations(StopReplica), find_started_threads(step.operations)
+            if step.outcome == STOP_PENDING and Threads.IO in started_threads:
+                is_pending = record.recovery.change is None
+            elif step.state is StepState.DONE and (stops or started_threads):
+                is_pending = False
+    return is_pending
 
 
 def check_throttle(finding: Finding, context: GateContext) -> Closed | None:

@@ -6,7 +6,7 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from services.recovery.core.model.operations import (
     DEFAULT_DIALECT,
@@ -67,6 +67,10 @@ class StepKind(enum.Enum):
     CHANGE = "change"
     UNDO = "undo"
     RECONNECT = "reconnect"
+
+
+STOP_PENDING: Final = "the server completes the stop later"
+"""The outcome of a step whose `STOP REPLICA` has not ended in time. A client cannot withdraw that statement."""
 
 
 class StepState(enum.Enum):

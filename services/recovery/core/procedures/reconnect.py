@@ -6,38 +6,40 @@ replicas wait for a network timeout. A restarted IO thread shows which is true, 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from services.recovery.core.cluster.situation import Situation, describe_unreachable
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal, PromotionCandidate, Refusal
-from services.recovery.core.model.step import RecoveryState, StepKind
+from services.recovery.core.model.step import STOP_PENDING, RecoveryState, Step, StepKind
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.servers.positions import find_channel
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.reconnect import MAX_STOP_ATTEMPTS, PendingStopResult, reconnect_step
+from services.recovery.core.steps.reconnect import MAX_STOP_ATTEMPTS, reconnect_step
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
 def reconnect_replicas(run: Run) -> Procedure[None]:
-    """Restart the replicas' IO threads. The recovery succeeds if at least one step does.
-
-    A step is repeated while its stop is pending, or the replica would stay stopped although its source may return. A
-    failover does not wait for that: it cancels this recovery.
-    """
+    """Restart the replicas' IO threads. A failover does not wait for a slow restart: it cancels this recovery."""
     plan = run.accept(plan_reconnect(run.situation()))
     run.update(loss=plan.loss)
-    steps = plan.steps
+    yield from restart_io_threads(plan.steps)
+    run.end(RecoveryState.SUCCEEDED)
+
+
+def restart_io_threads(steps: Sequence[Step]) -> Procedure[None]:
+    """Run RECONNECT steps, and repeat each while its stop is pending. Raises `Abort` unless at least one succeeds."""
     results: dict[InstanceKey | None, StepResult] = {}
     for _ in range(MAX_STOP_ATTEMPTS):
         results.update(zip((step.instance for step in steps), (yield Together(steps)), strict=True))
-        steps = tuple(step for step in steps if isinstance(results[step.instance], PendingStopResult))
+        steps = tuple(step for step in steps if results[step.instance].outcome == STOP_PENDING)
         if not steps:
             break
     if not any(result.done for result in results.values()):
         raise Abort("; ".join(f"{replica}: {result.error}" for replica, result in results.items()))
-    run.end(RecoveryState.SUCCEEDED)
 
 
 def plan_reconnect(situation: Situation) -> Plan:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.cluster.stops import classify_stop, is_slow_to_reconnect
-from services.recovery.core.model.operations import StartReplica
+from services.recovery.core.model.operations import StartReplica, Threads, find_started_threads
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.sequences import get_channel_name
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.batches import count_batches, start_in_batches
 from services.recovery.core.procedures.fence import execute_or_abort
+from services.recovery.core.procedures.reconnect import restart_io_threads
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Procedure, Run
 from services.recovery.core.servers.record import TRANSIENT_CAUSES, MemberRecord
+from services.recovery.core.servers.replicate_from import needs_address
 from services.recovery.core.steps.change import change_step
 from services.recovery.core.steps.reconnect import reconnect_step
 from services.shared.topology.instance import Instance
@@ -27,7 +29,10 @@ def start_stopped_replica(run: Run) -> Procedure[None]:
         yield from start_in_batches(run)
     elif (plan := plan_stopped_replica(run.situation())).refusal is not PlanRefusal.NOTHING_TO_DO:
         for step in run.accept(plan).steps:
-            yield from start_in_batches(run) if _may_need_batches(run) else execute_or_abort(step)
+            if step.kind is StepKind.RECONNECT:
+                yield from restart_io_threads([step])
+            else:
+                yield from start_in_batches(run) if _may_need_batches(run) else execute_or_abort(step)
     run.end(RecoveryState.SUCCEEDED)
 
 
@@ -58,7 +63,7 @@ def plan_stopped_replica(situation: Situation) -> Plan:
 
 
 def reconnect_if_due_steps(situation: Situation, replica: Instance) -> list[Step]:
-    """Return the step that reconnects an IO thread to its restarted source, if the thread is waiting to retry.
+    """Return the step that reconnects an IO thread which is waiting to retry, or needs the address of its source.
 
     `START REPLICA` does not wake such a thread.
     """
@@ -66,6 +71,9 @@ def reconnect_if_due_steps(situation: Situation, replica: Instance) -> list[Step
         return []
     source = instance_of(situation.snapshot, replica.sources[0])
     # A former leader may have been lost between the stop and the start.
-    attempts = situation.steps_on(replica, StepKind.RECONNECT)
-    is_due = attempts[-1].state is not StepState.DONE if attempts else is_slow_to_reconnect(replica, source)
-    return [reconnect_step(replica, source.key)] if is_due else []
+    if attempts := situation.steps_on(replica, StepKind.RECONNECT):
+        threads = find_started_threads(attempts[-1].operations)
+        return [] if attempts[-1].state is StepState.DONE else [reconnect_step(replica, source.key, threads)]
+    if needs_address(replica, source, situation.snapshot):
+        return [reconnect_step(replica, source.key, Threads.BOTH)]
+    return [reconnect_step(replica, source.key)] if is_slow_to_reconnect(replica, source) else []

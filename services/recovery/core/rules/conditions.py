@@ -28,7 +28,7 @@ from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.positions import find_own_transactions
 from services.recovery.core.servers.record import TRANSIENT_CAUSES, StopCause
-from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
+from services.recovery.core.servers.replicate_from import needs_address, why_not_replicate_from, why_out_of_order
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, without_writer
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
 from services.shared.registry.policy import Mode
@@ -490,12 +490,17 @@ def has_transient_stop(member: Member, _: DecisionInput) -> bool:
     return member.record.stop_cause in TRANSIENT_CAUSES
 
 
-def has_missed_source_restart(member: Member, inputs: DecisionInput) -> bool:
-    """The member's source has restarted, but the IO thread may wait long for its next connection attempt."""
+def needs_reconnection(member: Member, inputs: DecisionInput) -> bool:
+    """The member's source responds, but the IO thread may not connect for long.
+
+    Either the source has restarted and the next attempt is far off, or commits wait for the member and it cannot
+    resolve the name of the source.
+    """
     source = inputs.cluster.member_at(member.sources[0]) if member.sources else None
     if source is None or source.reading is None or member.reading is None:
         return False
-    return is_slow_to_reconnect(member.reading, source.reading)
+    replica, snapshot = member.reading, inputs.cluster.snapshot
+    return is_slow_to_reconnect(replica, source.reading) or needs_address(replica, source.reading, snapshot)
 
 
 def may_be_started(member: Member, inputs: DecisionInput) -> bool:

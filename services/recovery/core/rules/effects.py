@@ -12,11 +12,14 @@ from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.stops import classify_stop
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row, Wait
+from services.recovery.core.decision.earlier_recoveries import has_pending_io_stop
 from services.recovery.core.decision.evidence import lacks_purged
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.conditions import build_rejoin_action
 from services.recovery.core.safety.degradation import why_degrade
 from services.recovery.core.servers.record import MemberRecord, StopCause
+from services.recovery.core.servers.replicate_from import UNKNOWN_HOST_ERROR
+from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.role import Role
 
@@ -56,9 +59,20 @@ def confirm_process(member: Member, inputs: DecisionInput) -> MemberRecord:
     if record.is_given_up and member.replicates and not lacks_purged(member, inputs):
         record = replace(record, is_given_up=False)
     cause = classify_stop(record, reading)
+    if record.stop_cause is None and _has_own_io_stop(member, inputs):
+        cause = classify_stop(replace(record, stop_cause=StopCause.FAILED_CHANGE), reading)
     if (process, cause) == (record.process, record.stop_cause):
         return record
     return replace(record if process else record.without_confirmed_process(), process=process, stop_cause=cause)
+
+
+def _has_own_io_stop(member: Member, inputs: DecisionInput) -> bool:
+    """Return whether the IO thread of a replica is off, and a recovery has probably caused that."""
+    channels = member.reading.channels if member.reading else ()
+    if member.role is not Role.REPLICA or [channel.io_state for channel in channels] != [ThreadState.OFF]:
+        return False
+    start = inputs.build_action(Row.STOPPED_REPLICA, RecoveryKind.STOPPED_REPLICA, member.key, "")
+    return has_pending_io_stop(member.key, inputs.gate_context(start.finding))
 
 
 def confirm_as_replica(member: Member, inputs: DecisionInput) -> MemberRecord:
@@ -189,13 +203,16 @@ def start_replication(row: Row, member: Member, inputs: DecisionInput) -> Iterat
     error = channel.sql_errno or channel.io_errno
     reason = f"its replication has stopped with error {error}" if error else "it has restarted without its replication"
     if member.record.stop_cause is StopCause.FAILED_CHANGE:
-        reason = "a failed topology change has stopped its replication"
+        reason = "a failed or cancelled step has stopped its replication"
     yield inputs.build_action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, channel.source)
 
 
 def reconnect_replica(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Action]:
     """Yield the action that restarts the member's IO thread, so that it connects now."""
+    assert member.reading is not None
     reason = "its source is back, and it would wait for its next connection attempt"
+    if member.reading.channels[0].io_errno == UNKNOWN_HOST_ERROR:
+        reason = "it cannot resolve the name of its source"
     yield inputs.build_action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, member.sources[0])
 
 

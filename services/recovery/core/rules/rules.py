@@ -210,14 +210,15 @@ REPAIRS: Final = Table[Call](
          effects.rebuild_member),
     Rule(Row.STOPPED_REPLICA,
          "primacy starts replication again after a transient stop: a restart, a lock wait timeout, a deadlock,"
-         " running out of connection attempts, or a failed topology change. Replication stays stopped after any other"
-         " error, such as a duplicate key, or if you stopped it.",
+         " running out of connection attempts, or a stop by primacy that ended too late. Replication stays stopped"
+         " after any other error, such as a duplicate key, or if you stopped it.",
          REPLICA, SAME, [conditions.has_transient_stop, conditions.may_be_started, conditions.can_resume],
          effects.start_replication),
     Rule(Row.SOURCE_IS_BACK,
          "The source of a replica has restarted, but the replica's next connection attempt may be far off. primacy"
-         " restarts the IO thread.",
-         REPLICA, SAME, [conditions.has_missed_source_restart, conditions.may_be_started, conditions.can_resume],
+         " restarts the IO thread. It also does so, with the address of the source, if commits wait for a replica that"
+         " cannot resolve the name.",
+         REPLICA, SAME, [conditions.needs_reconnection, conditions.may_be_started, conditions.can_resume],
          effects.reconnect_replica),
     Rule(Row.REWIND,
          "A crashed former primary is about to start with transactions that no client saw committed, so the optional"

@@ -38,7 +38,7 @@ class StopCause(enum.Enum):
     STOPPING = "stopping"
     """A topology change has failed because its `STOP REPLICA` did not end in time. The server still completes it."""
     FAILED_CHANGE = "failed_change"
-    """The server has completed that stop."""
+    """The server has completed that stop, or the stop of an IO thread that another recovery could not wait for."""
     CONFLICT = "conflict"
     """The applier has stopped at a data conflict, such as a duplicate key, and has not run since."""
     OPERATOR = "operator"

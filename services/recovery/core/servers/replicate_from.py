@@ -147,8 +147,8 @@ def choose_source_endpoint(
     """Return the endpoint at which a replica should connect to a source: the host name, or the IP address.
 
     A name that resolves on the nodes may fail or hang on the replica. So the result is the IP address if the replica's
-    channel already uses an address, or has failed to resolve this name. If the replica has no channel, the channels of
-    the other cluster members decide. A channel that verifies the host name always gets the name.
+    channel already uses an address, or cannot resolve its name for the source. If the replica has no channel, the
+    channels of the other cluster members decide. A channel that verifies the host name always gets the name.
 
     Args:
         lookup_hangs: Returns whether DNS lookups hang. An IO thread cannot be stopped during a lookup, so a name could
@@ -161,13 +161,28 @@ def choose_source_endpoint(
     channels = [channel for model_server in model_servers for channel in model_server.channels if channel.names_source]
     if any(_verifies_host_name(channel, replica) for channel in channels):
         return source
-    if any(channel.endpoint == source and channel.io_errno == UNKNOWN_HOST_ERROR for channel in channels):
+    if any(channel.source == source and channel.io_errno == UNKNOWN_HOST_ERROR for channel in channels):
         return server.address
     if channels:
         uses_names = not all(is_address(channel.endpoint.host) for channel in channels)
     else:  # The only replica was promoted: the endpoints of the former primary show what that replica used.
         uses_names = not any(is_address(endpoint.host) for endpoint in (replica.key, *replica.other_endpoints))
     return source if uses_names and not lookup_hangs(source) else server.address
+
+
+def needs_address(replica: Instance, source: Instance, snapshot: TopologySnapshot) -> bool:
+    """Return whether commits wait for a replica that cannot resolve the name of its source, and could use the address.
+
+    Otherwise a replica keeps its name and waits for DNS, because an address may change later.
+    """
+    if len(replica.channels) != 1 or not (source.semi_sync.lacks_replicas and source.semi_sync.source_status):
+        return False
+    (channel,) = replica.channels
+    if (channel.io_state, channel.io_errno) != (ThreadState.CONNECTING, UNKNOWN_HOST_ERROR) or channel.runs_until:
+        return False
+    has_applied_all = channel.sql_state is ThreadState.ON and has_applied_relay_log(replica, source.key)
+    has_address = is_address(choose_source_endpoint(replica, source.key, snapshot).host)
+    return bool(replica.semi_sync.replica_enabled and has_applied_all and has_address)
 
 
 def may_be_in_lookup(replica: Instance, source: InstanceKey) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Final
 
 from services.recovery.core.model.operations import Operation, StartReplica, StopReplica, WaitForReplication
 from services.recovery.core.model.sequences import get_channel_name
@@ -11,9 +10,6 @@ from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.steps.command import Command
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
-
-STOP_PENDING: Final = "the server completes the stop later"
-"""The outcome of a step whose `STOP REPLICA` has not ended in time. A client cannot withdraw that statement."""
 
 
 class ChangeCommand(Command):

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.model.sequences import find_channel_name
 from services.recovery.core.model.step import Step, StepKind, make_step
-from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.steps.command import Command
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -25,12 +24,11 @@ class ReconnectCommand(Command):
     hold = timedelta(seconds=15)
 
 
-@dataclass(frozen=True, slots=True)
-class PendingStopResult(StepResult):
-    """The IO thread is still stopping. The server completes that stop, and only a further step starts it again."""
+def reconnect_step(replica: Instance, source: InstanceKey, started_threads: Threads = Threads.IO) -> Step:
+    """Return the step that restarts an IO thread.
 
-
-def reconnect_step(replica: Instance, source: InstanceKey) -> Step:
+    If it starts both threads, it may stop the applier too, to replace a name that the replica cannot resolve.
+    """
     channel = find_channel_name(replica, source)
-    operations = StopReplica(Threads.IO, channel), StartReplica(Threads.IO, channel)
+    operations = StopReplica(Threads.IO, channel), StartReplica(started_threads, channel)
     return make_step(replica, StepKind.RECONNECT, operations, source=source)

@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Final
 
 from services.recovery.core.model.change import ChangeKind, ChangePlan, Refused
-from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.step import STOP_PENDING, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.changes import (
     configure,
     enable_gtid,
@@ -27,7 +27,6 @@ from services.recovery.core.procedures.changes import (
 )
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
-from services.recovery.core.steps.change import STOP_PENDING
 from services.shared.topology.key import InstanceKey
 
 _MAX_ATTEMPTS: Final = 2

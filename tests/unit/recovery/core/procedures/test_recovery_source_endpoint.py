@@ -7,11 +7,16 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.servers.replicate_from import choose_source_endpoint, may_be_in_lookup, would_be_refused
+from services.recovery.core.servers.replicate_from import (
+    choose_source_endpoint,
+    may_be_in_lookup,
+    needs_address,
+    would_be_refused,
+)
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, ThreadState, TlsProfile
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import Flavor
+from services.shared.topology.server import Flavor, SemiSync
 from tests.support.recovery.topologies import READ, UNREADABLE, P, key, primary, replica, snapshot, uuid
 
 NAME, ADDRESS, OLD_ADDRESS = key("new"), key("10.0.0.2"), key("10.0.0.1")
@@ -29,6 +34,7 @@ VERIFYING = ChannelSettings(tls_profile=TlsProfile(verify_server_certificate=Tru
             replica("r", configured_source=OLD_ADDRESS, tls=True, settings=VERIFYING), [], NAME, id="verifies"
         ),
         pytest.param(replica("r", source=NAME, io_errno=2005), [], ADDRESS, id="lookup of this name has failed"),
+        pytest.param(replica("r", source=NAME, configured_source=key("alias"), io_errno=2005), [], ADDRESS, id="alias"),
         pytest.param(replica("r", io_errno=2005), [], NAME, id="name of the dead primary is gone"),
         pytest.param(primary(), [BY_NAME, BY_ADDRESS], NAME, id="a channel of the cluster has a name"),
         pytest.param(primary(), [BY_ADDRESS], ADDRESS, id="the channels of the cluster have addresses"),
@@ -103,3 +109,28 @@ OWN, FOREIGN = NEW.server_uuid, uuid(77)
 def test_source_refuses_a_replica(has: str, purged: str, is_refused: bool) -> None:
     source, of_source = replace(NEW, purged_gtid_set=purged), MysqlGtidSet.parse(f"{OWN}:1-9")
     assert would_be_refused(MysqlGtidSet.parse(has), source, of_source) is is_refused
+
+
+WAITING = SemiSync(source_enabled=True, source_status=True, clients=0)
+
+
+@pytest.mark.parametrize(
+    ("facts", "source_side", "expected"),
+    [
+        pytest.param({}, WAITING, True, id="commits wait"),
+        pytest.param({}, replace(WAITING, clients=1), False, id="another replica acknowledges"),
+        pytest.param({}, replace(WAITING, source_status=False), False, id="the source has fallen back"),
+        pytest.param({"semi_sync": SemiSync()}, WAITING, False, id="it would not acknowledge"),
+        pytest.param({"io_errno": 2003}, WAITING, False, id="the name resolves"),
+        pytest.param({"io_state": ThreadState.OFF}, WAITING, False, id="an operator has stopped its IO thread"),
+        pytest.param({"sql_state": ThreadState.OFF}, WAITING, False, id="its applier is stopped"),
+        pytest.param({"executed": 99}, WAITING, False, id="its relay log is needed"),
+        pytest.param({"tls": True, "settings": VERIFYING}, WAITING, False, id="it verifies the name"),
+    ],
+)
+def test_replica_gives_up_a_name_only_if_that_lets_commits_continue(
+    facts: dict[str, Any], source_side: SemiSync, expected: bool
+) -> None:
+    unresolved: dict[str, Any] = {"source": NAME, "io_errno": 2005, "semi_sync": SemiSync(replica_enabled=True)}
+    server, source = replica("r", **unresolved | facts), replace(NEW, semi_sync=source_side)
+    assert needs_address(server, source, snapshot(source, server)) is expected

@@ -18,7 +18,7 @@ from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED, make_place
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
+from services.recovery.core.model.step import STOP_PENDING, RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.rules import decide
 from services.recovery.core.rules.rules import TABLES
 from services.recovery.core.safety.durability import FOREVER
@@ -30,6 +30,7 @@ from services.recovery.core.servers.record import (
     ReplacedPrimary,
     StopCause,
 )
+from services.recovery.core.steps.reconnect import reconnect_step
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Durability, LossRule, Mode, Policy
 from services.shared.runtime.clock import utc_now
@@ -1160,6 +1161,36 @@ def test_back_off_holds_back_its_own_kind_and_ends_when_that_is_not_needed() -> 
 )
 def test_replica_keeps_its_pause_unless_it_would_long_miss_a_restarted_source(source: dict[str, Any]) -> None:
     assert Row.SOURCE_IS_BACK not in decided(replace(JUST_STARTED, **source), PAUSING).rows
+
+
+PENDING_STOP = replace(reconnect_step(A, P), state=StepState.FAILED, outcome=STOP_PENDING)
+NO_RECEIVER = replica("a", io_state=ThreadState.OFF)
+
+
+@pytest.mark.parametrize(
+    ("server", "steps", "age_s", "expected"),
+    [
+        pytest.param(NO_RECEIVER, [PENDING_STOP], 30, StopCause.FAILED_CHANGE, id="the stop has ended"),
+        pytest.param(NO_RECEIVER, [PENDING_STOP], 600, StopCause.PERMANENT, id="too long ago"),
+        pytest.param(NO_RECEIVER, [replace(PENDING_STOP, instance=B.key)], 30, StopCause.PERMANENT, id="other replica"),
+        pytest.param(
+            NO_RECEIVER,
+            [PENDING_STOP, replace(reconnect_step(A, P), state=StepState.DONE)],
+            30,
+            StopCause.PERMANENT,
+            id="started since",
+        ),
+        pytest.param(replica("a", sql_state=ThreadState.OFF, **ON), [PENDING_STOP], 30, StopCause.BACKUP, id="backup"),
+    ],
+)
+def test_late_stop_of_a_cancelled_connection_test_is_not_taken_for_an_operators(
+    server: Instance, steps: list[Step], age_s: int, expected: StopCause
+) -> None:
+    node = node_with(UP, server, record=recorded())
+    test = Recovery("r", RecoveryKind.RECONNECT, CLUSTER, P, state=RecoveryState.CANCELLED, steps=tuple(steps))
+    closed = JournalRecord(test, False, 7, 1, close_time=utc_now() - timedelta(seconds=age_s))
+    node.node_state.change_records([closed], first=True)
+    assert [note.stop_cause for note in node.app.decisions.decision_for(CLUSTER).notes] == [expected]
 
 
 @pytest.mark.parametrize("setback", [None, Setback(NOW, f"{uuid(1)}:91-100")])
