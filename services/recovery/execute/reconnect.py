@@ -6,15 +6,25 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.model import sequences
 from services.recovery.core.model.errors import GivenUp
-from services.recovery.core.model.operations import StopReplica, Threads, find_started_threads
+from services.recovery.core.model.operations import ChangeSource, StopReplica, Threads, find_started_threads
 from services.recovery.core.model.step import STOP_PENDING, StepKind
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
+from services.recovery.core.servers.positions import find_channel, has_applied_relay_log
 from services.recovery.core.steps.command import StepResult
-from services.recovery.execute.channels import change_to_address, receives, temporary_net_timeout
+from services.recovery.execute.channels import (
+    change_to_address,
+    do_commits_wait_for_login,
+    receives,
+    temporary_net_timeout,
+    thread_errors,
+)
+from services.recovery.execute.interpreter import await_replicating
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.runtime.clock import sleep
+from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.key import InstanceKey
 
 _MAX_NET_TIMEOUT: Final = timedelta(seconds=5)
@@ -54,7 +64,33 @@ def _restart(work: AnyWork) -> StepResult:
         return work.failed(risk)
     has_address = Threads.SQL in find_started_threads((start,)) and change_to_address(work, state, step.source)
     work.send_all((start,))
-    return work.done(f"its IO thread was restarted{' with the address of its source' if has_address else ''}")
+    if has_address and (by_name := find_channel(state, step.source)):
+        return _await_connection_by_address(work, by_name)
+    return work.done("its IO thread was restarted")
+
+
+def _await_connection_by_address(work: AnyWork, by_name: ReplicationChannel) -> StepResult:
+    """Wait for a channel that has got the address of its source, and restore its name if that does not help.
+
+    The replica may reach its source over another network than the nodes do. It must then work again when DNS is back.
+    """
+    source = by_name.source
+    channel = await_replicating(work, source, work.limits.connect_wait)
+    if channel is None:
+        return work.failed(thread_errors(None))
+    if channel.io_state is ThreadState.ON or do_commits_wait_for_login(work, source, channel):
+        return work.done(f"it now connects to {channel.endpoint}, because it cannot resolve {by_name.endpoint.host}")
+    stop, start = sequences.stop_and_start(work.instance, channel)
+    work.send_all((StopReplica(Threads.IO, stop.channel),), (start,))
+    stopped = find_channel(state := work.session.read_settings(work.read()), source)
+    if stopped is not None and has_applied_relay_log(state, source):  # It may have connected before the stop.
+        work.send_all((stop,), (start,))
+        position = None if stopped.gtid_positioning else stopped.executed_position
+        restore = ChangeSource.of(stopped, source, position).with_endpoint(by_name.endpoint)
+        with work.attempt(restore, start):  # `work.send` would choose the endpoint itself.
+            work.session.send(restore, work.guard, work.limits.statement)
+    work.send_all((start,))
+    return work.failed(f"it cannot connect to {channel.endpoint} either: {thread_errors(channel)}")
 
 
 def _stop(work: AnyWork, stop: StopReplica, source: InstanceKey) -> bool:

@@ -140,14 +140,22 @@ async def use_alias(cluster: Cluster, replica: LabInstance) -> None:
     await cluster.until(is_seen)
 
 
+async def read_connection(replica: LabInstance) -> list[str]:
+    """Return the host of a replica's source, and the state of its IO thread."""
+    (status,) = await replica.query("SHOW REPLICA STATUS")
+    return [status.get(new) or status[old] for new, old in _STATUS_COLUMNS]
+
+
+async def is_connected(replica: LabInstance) -> bool:
+    return (await read_connection(replica))[1] == "Yes"
+
+
 async def await_strict_commit(cluster: Cluster) -> None:
     """Wait until the replica has reconnected by address, and has acknowledged a commit."""
     p, r = cluster.fleet
 
     async def is_connected_by_address() -> bool:
-        (status,) = await r.query("SHOW REPLICA STATUS")
-        host, is_running = (status.get(new) or status[old] for new, old in _STATUS_COLUMNS)
-        return is_address(host) and is_running == "Yes"
+        return is_address((await read_connection(r))[0]) and await is_connected(r)
 
     await cluster.until(is_connected_by_address)
     await p.execute("INSERT INTO app.writes (id) VALUES (1)")
@@ -166,6 +174,28 @@ async def strict_replica_restarts(cluster: Cluster, response: Response) -> None:
     cluster.dns.faults = {"p": response}
     await cluster.fleet["r"].restart()
     await await_strict_commit(cluster)
+
+
+async def replica_keeps_its_name_if_the_address_fails_too(cluster: Cluster, response: Response) -> None:
+    p, r = cluster.fleet
+    await cluster.run("policy set fleet --durability strict --reason test")
+    await cluster.ended(pb.RECOVERY_KIND_RECONCILE)
+    account = f"ALTER USER {cluster.fleet.credentials.replication.user} ACCOUNT"
+    await p.execute("SET SESSION sql_log_bin = 0", f"{account} LOCK")
+    cluster.dns.faults = {"p": response}
+    await r.restart()
+    attempt, *_ = await cluster.ended(pb.RECOVERY_KIND_STOPPED_REPLICA)
+    assert "either" in attempt.error, attempt
+
+    async def has_name() -> bool:
+        return (await read_connection(r))[0] == "p.test"
+
+    await cluster.until(has_name)
+    cluster.dns.faults = {}
+    await p.execute("SET SESSION sql_log_bin = 0", f"{account} UNLOCK")
+    await cluster.until(partial(is_connected, r))
+    await cluster.until(partial(cluster.has_heartbeat, 1))
+    await p.execute("INSERT INTO app.writes (id) VALUES (1)")
 
 
 async def failed_switchover_leaves_no_replica_stopped(cluster: Cluster, response: Response) -> None:
@@ -201,6 +231,8 @@ async def switchover_moves_a_replica_only_after_the_promotion(cluster: Cluster, 
             (new_policy_meets_a_name_that_only_the_replica_uses, "p -> r", Flavor.MARIADB, Response.NONE),
             (strict_replica_restarts, "p -> r", Flavor.MYSQL, Response.NONE),
             (strict_replica_restarts, "p -> r", Flavor.MARIADB, Response.SERVFAIL),
+            (replica_keeps_its_name_if_the_address_fails_too, "p -> r", Flavor.MARIADB, Response.SERVFAIL),
+            (replica_keeps_its_name_if_the_address_fails_too, "p -> r", Flavor.MYSQL, Response.SERVFAIL),
             (failed_switchover_leaves_no_replica_stopped, "p -> r sibling", Flavor.MARIADB, Response.NONE),
             (switchover_moves_a_replica_only_after_the_promotion, "p -> r sibling", Flavor.MARIADB, Response.NONE),
         ]

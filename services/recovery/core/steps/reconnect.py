@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
@@ -15,6 +16,8 @@ from services.shared.topology.key import InstanceKey
 MAX_STOP_ATTEMPTS: Final = 10
 """Attempts, of 8 s each, at a step that needs stopped replication. MariaDB 11.8 takes a minute (`slave_net_timeout`) to
 stop an IO thread that is connecting to a vanished host."""
+_HOLD_FOR_ADDRESS: Final = timedelta(seconds=30)
+"""Covers the stops before the change to an address, and before the return to the name."""
 
 
 class ReconnectCommand(Command):
@@ -31,4 +34,5 @@ def reconnect_step(replica: Instance, source: InstanceKey, started_threads: Thre
     """
     channel = find_channel_name(replica, source)
     operations = StopReplica(Threads.IO, channel), StartReplica(started_threads, channel)
-    return make_step(replica, StepKind.RECONNECT, operations, source=source)
+    step = make_step(replica, StepKind.RECONNECT, operations, source=source)
+    return replace(step, hold=_HOLD_FOR_ADDRESS) if Threads.SQL in started_threads else step
