@@ -296,6 +296,8 @@ class StoreWriter:
         self._changed = threading.Condition()
         self._instances: dict[InstanceKey, Instance | None] = {}
         self._aliases: dict[str, str] = {}
+        self._group_members: set[InstanceKey] = set()
+        self._has_new_group_member = False
         self._urgent = False
         self._closing = False
         self._healthy = True
@@ -318,9 +320,18 @@ class StoreWriter:
         return self._healthy
 
     def save(self, instances: Iterable[Instance], *, urgent: bool) -> None:
-        """Schedule instances to be written."""
+        """Schedule instances to be written.
+
+        A new member of a group is written at once. If it restarts outside its group, only the stored state shows that
+        it must not be made writable.
+        """
         with self._changed:
-            self._instances.update({instance.key: instance for instance in instances})
+            for instance in instances:
+                self._instances[instance.key] = instance
+                if instance.group is not None and instance.key not in self._group_members:
+                    self._group_members.add(instance.key)
+                    self._has_new_group_member = self._urgent = True
+                    self._changed.notify()
             if (
                 urgent and not self._urgent
             ):  # Waking a thread that already waits for more would cost the event loop time.
@@ -330,7 +341,9 @@ class StoreWriter:
     def remove(self, keys: Iterable[InstanceKey]) -> None:
         """Schedule the removal of instances."""
         with self._changed:
-            self._instances.update(dict.fromkeys(keys))
+            for key in keys:
+                self._instances[key] = None
+                self._group_members.discard(key)
             self._urgent = True
             self._changed.notify()
 
@@ -357,12 +370,13 @@ class StoreWriter:
             with self._changed:
                 self._changed.wait_for(lambda: self._urgent or self._closing, timeout=self._delay_s)
                 if self._urgent:
-                    self._changed.wait_for(lambda: self._closing, timeout=min(SETTLE_S, self._delay_s))
+                    settle_s = min(SETTLE_S, self._delay_s)
+                    self._changed.wait_for(lambda: self._closing or self._has_new_group_member, timeout=settle_s)
                 events = tuple(self._events)
                 self._events.clear()
                 instances, self._instances = self._instances, {}
                 aliases, self._aliases = self._aliases, {}
-                self._urgent = False
+                self._urgent = self._has_new_group_member = False
                 closing_now = self._closing
             if (instances or aliases or events) and not self._write(instances, aliases, events):
                 with self._changed:  # Data that arrived in the meantime is newer.

@@ -15,6 +15,7 @@ from services.discovery.core.model import StoredTopology
 from services.discovery.store import METADATA, SCHEMA_VERSION, SqlStore, StoreWriter
 from services.shared.runtime.sql_store import StoreUnusable
 from services.shared.topology.instance import Instance
+from services.shared.topology.server import GroupState
 from services.shared.topology.value import altered
 from tests.support.migrations import assert_migrations_match
 from tests.unit.discovery.fleets import instance, key
@@ -106,6 +107,16 @@ async def test_writer_writes_urgent_states_soon_and_others_with_them(store: SqlS
         await eventually(lambda: set(saved(path)) == {"a", "b"}, within=5)
         writer.remove([key("a")])
         await eventually(lambda: set(saved(path)) == {"b"}, within=5)
+    finally:
+        writer.close()
+
+
+async def test_writer_does_not_delay_a_new_member_of_a_group(store: SqlStore, path: Path) -> None:
+    writer = StoreWriter(store, timedelta(seconds=60))
+    writer.start()
+    try:
+        writer.save([altered(instance("a"), group=GroupState("g", single_primary=True))], urgent=False)
+        await eventually(lambda: set(saved(path)) == {"a"}, within=5)
     finally:
         writer.close()
 
