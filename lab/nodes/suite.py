@@ -421,6 +421,15 @@ class Suite:
         commit_index = (await (await self.leader(within=within)).status()).commit_index
         await asyncio.gather(*(node.caught_up(commit_index, within=within) for node in self.running))
 
+    async def await_group_version(self) -> None:
+        """Wait until a new group has activated its newest features, up to half a second after its first election."""
+
+        async def is_raised() -> bool:
+            status = await (await self.leader(within=60)).status()
+            return status.group_version == status.max_group_version
+
+        await eventually(is_raised, within=60, message=self.logs)
+
     async def set_policy(self, **values: Any) -> None:
         """Replace the policy of the fleet."""
         request = registry_pb2.SetPolicyRequest(

@@ -238,7 +238,12 @@ async def test_replica_catches_up_at_full_speed_on_a_nearly_full_disk(lab: Lab, 
                 watch.cancel()
         assert 0 < lowest_mb < 16
         side = "slave" if flavor is Flavor.MARIADB else "replica"
-        assert await r2.status(f"Rpl_semi_sync_{side}_status") == "ON"
+        assert await r2.query(f"SELECT 1 FROM DUAL WHERE @@rpl_semi_sync_{side}_enabled")
+
+        async def acknowledges() -> bool:  # A reconciliation may be restarting the IO thread.
+            return await r2.status(f"Rpl_semi_sync_{side}_status") == "ON"
+
+        await shop.until(acknowledges)
         assert "binlog.000010" not in await logs_of(r2)
         assert "is given up" not in await shop.history()
 

@@ -134,6 +134,7 @@ async def test_intermediate_is_repaired_below_a_primary_that_is_only_watched(lab
     p, i, r = fleet
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await suite.settled(fleet)
+        await suite.await_group_version()
         await suite.set_policy(mode=Mode.ADVISE, repair_intermediates=True)
         await suite.caught_up()
         i.kill()
