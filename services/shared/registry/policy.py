@@ -133,7 +133,7 @@ class Policy:
         False, "Do so if no client saw their errant commits; on if durability is strict."
     )
     rebuild_by_hook: bool = _field(False, "Copy with the rebuild hook instead of MySQL's clone plugin.")
-    verify_drift: bool = _field(True, "Compare the rows of a replica that has data drift with the primary.")
+    verify_drift: bool = _field(True, "Compare the rows of a replica that may have data drift with the primary.")
     verify_interval: timedelta | None = _field(None, "Compare the rows of each replica this often; 0 = never.")
     verify_ignore_tables: tuple[str, ...] = _field((), "Do not compare these tables: DB.TABLE, in which `*` matches.")
     purge_logs_older_than: timedelta | None = _field(

@@ -52,6 +52,7 @@ class FailedCheck(enum.Enum):
     STOPPED = "stopped"
     LAGS = "lags"
     DELAYED = "delayed"
+    UNCHECKED_RESTART = "unchecked-restart"
 
 
 class MismatchSeverity(enum.IntEnum):
@@ -101,6 +102,7 @@ EFFECTS: Final[Mapping[FailedCheck | Lack, Effect]] = {
     FailedCheck.STOPPED: Effect(Grade.LAST_RESORT),
     FailedCheck.LAGS: Effect(Grade.LAST_RESORT),
     FailedCheck.DELAYED: Effect(Grade.LAST_RESORT, work="add a replica without a delay"),
+    FailedCheck.UNCHECKED_RESTART: Effect(Grade.READY),
     Lack.STANDSTILL: Effect(Grade.LAST_RESORT, MismatchSeverity.OLD_DATA, hides_age=True),
     Lack.ACCOUNT: Effect(Grade.LAST_RESORT, MismatchSeverity.ACCESS_DENIED, _COPY),
     Lack.PASSWORD: Effect(Grade.LAST_RESORT, MismatchSeverity.ACCESS_DENIED, _COPY),
@@ -222,6 +224,7 @@ def readiness_of(
     ban: str = "",
     peers: Peers | None = None,
     primary: Instance | None = None,
+    has_unchecked_restart: bool = False,
 ) -> Readiness:
     """Return the readiness of a replica.
 
@@ -232,7 +235,8 @@ def readiness_of(
         drifts: Its drift, if more is known than discovery has taken from the record.
         ban: Why the policy or the record of its cluster excludes it.
         peers: None: it is not compared with them. A failover needs that only for its next source.
-        primary: If it does not respond, a lost connection to it is no failed_check of the replica.
+        primary: If it does not respond, a lost connection to it is no failed check of the replica.
+        has_unchecked_restart: The record of its cluster has a restart that may hide a skipped transaction.
     """
     channels = replica.channels_in_use if channel is None else (channel,)
     drifts = replica.drift if drifts is None else drifts
@@ -252,6 +256,8 @@ def readiness_of(
         FailedCheck.LAGS: any(channel.lags() for channel in channels) and "it lags",
         FailedCheck.DELAYED: any(channel.sql_delay > REASONABLE_LAG for channel in channels)
         and "it is a delayed replica",
+        FailedCheck.UNCHECKED_RESTART: has_unchecked_restart
+        and "its rows have not been verified since a restart that could hide a skipped transaction",
     }
     reasons = [
         *(Reason(failed_check, text) for failed_check, text in texts.items() if text),

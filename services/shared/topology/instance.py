@@ -34,6 +34,10 @@ from services.shared.topology.value import Value
 
 GAP_IN_LOG: Final = "gap"
 """Ends the `skip_trace` of a MariaDB replica whose binary log lacks a transaction from just before its restart."""
+SEARCHING_LOG: Final = "-searching"
+"""Ends the `skip_trace` of a restarted MariaDB replica while its binary log is searched for such a gap."""
+UNCHECKED_RESTART: Final = "-unchecked"
+"""Ends the `skip_trace` of a restarted MariaDB replica whose binary log neither shows a skip nor rules one out."""
 
 
 class PromotionRule(enum.Enum):

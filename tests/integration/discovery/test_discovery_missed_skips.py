@@ -1,10 +1,11 @@
-"""A MariaDB replica skips a transaction and restarts before its first probe. The xfails are known faults."""
+"""A MariaDB replica skips a transaction and restarts before its first probe."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import closing
 from datetime import timedelta
+from string import digits
 from typing import Final
 
 import pytest
@@ -16,7 +17,7 @@ from services.discovery.probe.session import Session
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.results import Columns
 from services.shared.runtime.system import RealSystem
-from services.shared.topology.instance import GAP_IN_LOG, Instance
+from services.shared.topology.instance import GAP_IN_LOG, UNCHECKED_RESTART, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
@@ -27,14 +28,6 @@ FILL_LOG: Final = (
     "SET SESSION binlog_format = 'ROW'",
     f"INSERT INTO app.filler VALUES (REPEAT('x', {MIN_SEARCHED_BYTES}))",
 )
-
-
-class SkipMissed(Exception):
-    """The replica lacks a row, but its reading has no trace of a skip."""
-
-
-def missed(reason: str) -> pytest.MarkDecorator:
-    return pytest.mark.xfail(strict=True, raises=SkipMissed, reason=reason)
 
 
 async def restart(replica: LabInstance, *options: str) -> None:
@@ -74,7 +67,7 @@ async def test_first_probe_finds_a_skip_before_a_restart(lab: Lab, flush_count: 
     _, replica = await deploy_with_skip(lab)
     await replica.execute(*[FLUSH] * flush_count)
     await replica.restart()
-    assert await probe_skip_trace(replica)
+    assert (await probe_skip_trace(replica)).endswith(GAP_IN_LOG)
 
 
 @pytest.mark.parametrize("has_skipped", [True, False])
@@ -84,7 +77,7 @@ async def test_first_probe_after_a_crash_loop_tells_whether_a_replica_has_skippe
         await replicate(fleet, row_id)
         replica.kill()
         await replica.start()
-    assert bool(await probe_skip_trace(replica)) is has_skipped
+    assert (await probe_skip_trace(replica)).lstrip(digits) == (f"/{GAP_IN_LOG}" if has_skipped else "")
 
 
 async def test_first_probe_of_a_replica_tells_a_skip_from_its_provisioning(lab: Lab) -> None:
@@ -113,20 +106,16 @@ async def test_first_probe_of_a_replica_tells_a_skip_from_its_provisioning(lab: 
     assert await restart_and_read_trace() == ""
 
 
-@missed("without log_slave_updates, a skip leaves no gap")
-async def test_first_probe_finds_a_skip_that_was_not_logged(lab: Lab) -> None:
+async def test_first_probe_does_not_rule_out_a_skip_that_was_not_logged(lab: Lab) -> None:
     _, replica = await deploy_with_skip(lab, "--log-slave-updates=OFF")
     await restart(replica, "--log-slave-updates=OFF")
-    if not await probe_skip_trace(replica):
-        raise SkipMissed
+    assert (await probe_skip_trace(replica)).endswith(UNCHECKED_RESTART)
 
 
-@missed("without an earlier reading, only the end of the log is searched")
-async def test_first_probe_finds_a_skip_before_a_long_file(lab: Lab) -> None:
+async def test_first_probe_does_not_rule_out_a_skip_before_a_long_file(lab: Lab) -> None:
     primary, replica = fleet = await deploy_with_skip(lab)
     await replica.execute(FLUSH)
     await primary.execute(*FILL_LOG)
     await fleet.caught_up(within=30)
     await replica.restart()
-    if not await probe_skip_trace(replica):
-        raise SkipMissed
+    assert (await probe_skip_trace(replica)).endswith(UNCHECKED_RESTART)

@@ -14,6 +14,9 @@ are purged in such a time. So only a gap among the listed transactions counts th
 
 Without any earlier reading, as for a replica at a new address, the search begins with the file before the present one,
 or with an earlier file if that one is short: each start in a crash loop and each `FLUSH LOGS` begins a new file.
+
+If the search leaves transactions out, or the replica does not log them, the restart is *unchecked*. That is no evidence
+of a skip, so it causes no drift. Recovery compares the rows of such a replica instead.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ from services.discovery.core.probes.replica_reports import Rows
 from services.shared.mysql.binlog import MAGIC, MARIADB_GTID, listed_earlier_gtids, listed_gtids
 from services.shared.mysql.dialect import literal
 from services.shared.topology.channel import BinlogPosition, ReplicationFilters
-from services.shared.topology.instance import GAP_IN_LOG, Instance
+from services.shared.topology.instance import GAP_IN_LOG, SEARCHING_LOG, UNCHECKED_RESTART, Instance
 from services.shared.topology.process import has_restarted, has_run_for
 from services.shared.topology.value import altered
 
@@ -41,6 +44,10 @@ _RECENT_START: Final = timedelta(hours=1)
 MIN_SEARCHED_BYTES: Final = 1 << 20
 """The search of an unknown replica covers at least this much of the log before the present file: about 3,000 small
 transactions. A search of all files would report each repaired skip again whenever the replica gets a new address."""
+
+_GAP: Final = f"/{GAP_IN_LOG}"
+_STORED_RESULTS: Final = {_GAP: _GAP, UNCHECKED_RESTART: UNCHECKED_RESTART, SEARCHING_LOG: UNCHECKED_RESTART}
+"""The result that each stored trace stands for. A node that restarts cannot continue its search."""
 
 _Numbers = dict[tuple[int, int], int]
 """The highest sequence number for each GTID domain and server ID."""
@@ -76,6 +83,7 @@ class _Search:
         has_seen_file_start: No transaction after `known` can precede the listed ones.
         unknown_replica_id: The server ID of a replica without an earlier reading, otherwise None.
         needs_log_sizes: `piece` may still move to an earlier file.
+        is_partial: Some transactions were not listed, so a search without a gap does not rule out a skip.
     """
 
     piece: Piece
@@ -92,6 +100,7 @@ class _Search:
     has_seen_file_start: bool = False
     unknown_replica_id: int | None = None
     needs_log_sizes: bool = False
+    is_partial: bool = False
 
     @property
     def is_complete(self) -> bool:
@@ -103,8 +112,9 @@ class _Search:
         if (earlier_gtids := listed_earlier_gtids(events or ())) is not None:
             earlier, self.has_seen_file_start = _highest_numbers(earlier_gtids), True
             if self._is_ahead(self.logged, earlier) and start.files_after(self.probed):
-                return False  # A restore or a power cut has removed the evidence.
-            if self._is_ahead(earlier, self.reached) and not self.ignores_unlisted:
+                self.is_partial = True  # A restore or a power cut has removed the evidence.
+                return False
+            if self._is_ahead(earlier, self.reached) and self._record_unlisted():
                 return True  # An earlier file is purged or unreadable.
             self.reached |= {key: max(number, self.reached.get(key, 0)) for key, number in earlier.items()}
         for gtid in listed_gtids(events or ()):
@@ -118,8 +128,13 @@ class _Search:
             return False
         if not self._advance(events):
             expected = {key: number for key, number in self.applied.items() if not self._may_jump(*key)}
-            return self._is_ahead(expected, self.reached) and (events is not None or not self.ignores_unlisted)
-        return None if self.piece_count < MAX_PIECES else not self.ignores_unlisted
+            return (events is not None or self._record_unlisted()) and self._is_ahead(expected, self.reached)
+        return None if self.piece_count < MAX_PIECES else self._record_unlisted()
+
+    def _record_unlisted(self) -> bool:
+        """Note that some transactions were not listed, and return whether that counts as a gap."""
+        self.is_partial = True
+        return not self.ignores_unlisted
 
     def _advance(self, events: Rows | None) -> bool:
         """Move to the next piece, and return whether there is one.
@@ -198,7 +213,8 @@ class LogGaps:
         between these two statements would look like a gap."""
         self._search: _Search | None = None
         self._process = 0
-        self._has_gap = False
+        self._result = ""
+        """The end of the skip trace of `_process`, once the search is over; empty = it has no trace."""
 
     @property
     def is_searching(self) -> bool:
@@ -212,20 +228,24 @@ class LogGaps:
         """
         stored, self._stored = self._stored, None
         if stored is not None and stored.server_id == new.server_id:
-            old, self._process, self._has_gap = stored, stored.process, stored.skip_trace.endswith(GAP_IN_LOG)
+            old, self._process = stored, stored.process
+            self._result = _STORED_RESULTS.get(stored.skip_trace.removeprefix(str(stored.process)), "")
         if old.mariadb_gtid_state is None:  # Also if another server has got the address: the session resets `old`.
-            self._search, self._position = _begin_at_previous_file(new), None
-            self._process, self._has_gap = new.process, False
+            self._search, self._position, self._process = _begin_at_previous_file(new), None, new.process
+            self._result = UNCHECKED_RESTART if _is_recently_started_replica(new) and not _logs_updates(new) else ""
             return
         if not has_restarted(old, new):
             return
-        search, self._search, self._process, self._has_gap = self._search, None, new.process, False
+        search, self._search, self._process = self._search, None, new.process
+        self._result = UNCHECKED_RESTART if old is stored and old.skip_trace.endswith(SEARCHING_LOG) else ""
         before, probed, end = old.mariadb_gtid_state, old.binlog_position, new.binlog_position
-        if new.mariadb_gtid_state is None or probed is None or end is None:
+        self._position = end and _start_of_file(end)  # For a further restart after only one probe.
+        if new.mariadb_gtid_state is None or not (_is_replica(old) and _is_replica(new)):
             return
-        self._position = _start_of_file(end)  # For a further restart after only one probe.
-        # Each start begins a new file. Otherwise the log was replaced, for example by a rebuild.
-        if not (_is_logging_replica(old) and _is_logging_replica(new) and _has_rotated(probed, end)):
+        # Each start begins a new file. Otherwise the log was reset, or replaced together with the data.
+        if not (probed and end and _logs_updates(old) and _logs_updates(new) and _has_rotated(probed, end)):
+            if search is not None or new.mariadb_gtid_state.replica_position != before.replica_position:
+                self._result = UNCHECKED_RESTART
             return
         start = probed if old is stored else self._start or _start_of_file(probed)
         if search is None and _has_rotated(start, end):
@@ -253,28 +273,35 @@ class LogGaps:
     def choose_piece(self, reading: Instance) -> Piece | None:
         """Return the piece to list next, or None if there is no search. A reset of the binary log ends the search."""
         if self._search is not None and reading.binlog_position and self._search.end.follows(reading.binlog_position):
-            self._search = None
+            self._search, self._result = None, UNCHECKED_RESTART
         return None if self._search is None else self._search.piece
 
     def record_piece(self, events: Rows | None) -> None:
         """Continue the search with the rows for the chosen piece, or with None if the listing has failed."""
         assert self._search is not None
-        if (has_gap := self._search.record_piece(events)) is not None:
-            self._search, self._has_gap = None, has_gap
+        if (has_gap := self._search.record_piece(events)) is None:
+            return
+        if has_gap or self._search.is_partial:
+            self._result = _GAP if has_gap else UNCHECKED_RESTART
+        self._search = None
 
     def with_skip_trace(self, instance: Instance) -> Instance:
-        """Return a reading with the trace of a gap from before the start of its process."""
+        """Return a reading whose trace has the result of the search, unless it has a trace from its own process."""
         self._start, self._position = self._position, instance.binlog_position
-        has_trace = self._has_gap and not instance.skip_trace and instance.process == self._process
-        return altered(instance, skip_trace=f"{instance.process}/{GAP_IN_LOG}") if has_trace else instance
+        # A routine probe keeps the trace of the previous reading, also if the search has ended since.
+        if instance.process != self._process or (
+            instance.skip_trace and not instance.skip_trace.endswith(SEARCHING_LOG)
+        ):
+            return instance
+        ending = SEARCHING_LOG if self.is_searching else self._result
+        trace = ending and f"{instance.process}{ending}"
+        return instance if trace == instance.skip_trace else altered(instance, skip_trace=trace)
 
 
 def _begin_at_previous_file(replica: Instance) -> _Search | None:
     """Return the search for a replica without an earlier reading, or None if it needs none."""
     end = replica.binlog_position
-    if replica.mariadb_gtid_state is None or end is None or not _is_logging_replica(replica):
-        return None
-    if has_run_for(replica, _RECENT_START) or end.file_number <= 1:
+    if end is None or end.file_number <= 1 or not (_is_recently_started_replica(replica) and _logs_updates(replica)):
         return None
     piece = Piece(_start_of_file(end, files_later=-1), _MAX_EVENTS)
     search = _Search(piece, _start_of_file(end), {}, {}, {}, end, ignores_unlisted=True)
@@ -292,9 +319,18 @@ def _extend(search: _Search, old: Instance, new: Instance) -> _Search | None:
     return None if search.is_complete else search
 
 
-def _is_logging_replica(server: Instance) -> bool:
-    """Return whether a server logs the transactions of its sources. A writer in a Galera cluster has other rules."""
-    return bool(server.channels and server.log_replica_updates and (server.read_only or server.group is None))
+def _is_replica(server: Instance) -> bool:
+    """Return whether a server is a MariaDB replica. A writer in a Galera cluster has other rules."""
+    is_mariadb = server.mariadb_gtid_state is not None
+    return bool(is_mariadb and server.channels and (server.read_only or server.group is None))
+
+
+def _is_recently_started_replica(server: Instance) -> bool:
+    return _is_replica(server) and not has_run_for(server, _RECENT_START)
+
+
+def _logs_updates(replica: Instance) -> bool:
+    return bool(replica.log_replica_updates and replica.binlog_position)
 
 
 def _find_unfiltered_writers(old: Instance, new: Instance) -> frozenset[int] | None:

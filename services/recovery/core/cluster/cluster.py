@@ -24,7 +24,7 @@ from services.recovery.core.cluster.classify import (
 )
 from services.recovery.core.cluster.drift import detect_local_write_drift, drift_of
 from services.recovery.core.cluster.member import Member, is_receiving
-from services.recovery.core.cluster.skips import may_have_skipped
+from services.recovery.core.cluster.skips import has_unchecked_restart, may_have_skipped
 from services.recovery.core.cluster.stops import STOPPED, find_threads_stopped_by_operator, has_stop_order
 from services.recovery.core.model.operations import NO_THREADS, Threads
 from services.recovery.core.servers.option_files import OptionFile
@@ -292,11 +292,7 @@ class Cluster:
         if not (self.records_skip_traces and may_have_skipped(record, server)):
             return False
         verifications = () if self.record is None else self.record.planned_work.verifications
-        completed = (
-            verification
-            for verification in verifications
-            if not (verification.is_running or verification.tables or verification.problem)
-        )
+        completed = (verification for verification in verifications if verification.has_covered_all_tables)
         return not any(
             (verification.replica, verification.conflict) == (record.endpoint, server.skip_trace)
             for verification in completed
@@ -452,7 +448,14 @@ class Cluster:
         if record is not None and has_stop_order(record, replica):
             ban = ban or STOPPED
         return readiness_of(
-            replica, by_gtid=by_gtid, flavor=primary.flavor, drifts=drifts, ban=ban, peers=self._peers, primary=primary
+            replica,
+            by_gtid=by_gtid,
+            flavor=primary.flavor,
+            drifts=drifts,
+            ban=ban,
+            peers=self._peers,
+            primary=primary,
+            has_unchecked_restart=record is not None and has_unchecked_restart(record),
         )
 
     @cached_property

@@ -7,24 +7,56 @@ MariaDB shows only that `sql_slave_skip_counter` was set at some time since mysq
 replication thread may be a skip, so the trace has the form `PROCESS/STARTS`. While primacy expects a start, it stores
 only `PROCESS/`, which matches any number. Otherwise each switchover and each nightly backup would cause drift.
 
-A restart erases that evidence. Discovery then searches the binary log for a gap, and reports it as `PROCESS/gap`.
+A restart erases that evidence. Discovery then searches the binary log for a gap, and reports it as `PROCESS/gap`. If
+the log cannot rule out a skip, the restart is *unchecked*. That is no drift, so it costs no failover, but the record
+keeps it until the rows have been compared. Example:
+
+1. A replica without `log_slave_updates` restarts. Its trace is `PROCESS-unchecked`, and the record stores that.
+2. A verification begins. It is repeated after a further restart, and a promotion leaves it to the other replicas.
+3. When it has ended, the record has `PROCESS-compared`, so the same trace starts no second verification.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from services.recovery.core.servers.record import MemberRecord, StopCause
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import Cause
-from services.shared.topology.instance import GAP_IN_LOG, Instance
+from services.shared.topology.instance import GAP_IN_LOG, SEARCHING_LOG, UNCHECKED_RESTART, Instance
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
+
+_COMPARED: Final = "-compared"
+
+
+def get_skip_evidence(server: Instance | None) -> str:
+    """Return the skip trace of a server, or "" if that only states that a skip is not ruled out."""
+    return "" if server is None or server.skip_trace.endswith((SEARCHING_LOG, UNCHECKED_RESTART)) else server.skip_trace
+
+
+def has_unchecked_restart(record: MemberRecord) -> bool:
+    """Return whether a restart may hide a skip of a member, and its rows have not been compared since."""
+    return record.skip_trace.endswith(UNCHECKED_RESTART)
+
+
+def without_unchecked_restart(record: MemberRecord) -> MemberRecord:
+    """Return a member's record after a comparison of all its tables."""
+    return replace(record, skip_trace=_as_compared(record.skip_trace))
+
+
+def as_rebuilt(record: MemberRecord, server: Instance) -> MemberRecord:
+    """Return a member's record after its rebuild. The restart with a new binary log hides no skip."""
+    # A hook may copy without a restart. The trace of an earlier skip then stays, and must not count again.
+    if server.flavor is not Flavor.MARIADB or record.skip_trace.startswith(f"{server.process}/"):
+        return record
+    return replace(record, skip_trace=f"{server.process}{_COMPARED}")
 
 
 def may_have_skipped(record: MemberRecord, server: Instance) -> bool:
     """Return whether a replica has a skip trace that primacy has not recorded yet."""
-    if record.role is Role.PRIMARY or server.skip_trace in ("", record.skip_trace):
+    if record.role is Role.PRIMARY or get_skip_evidence(server) in ("", record.skip_trace):
         return False
     if server.skip_trace.endswith(GAP_IN_LOG) and any(drift.cause is Cause.FILTERED for drift in record.drift):
         return False  # A filter leaves gaps too, also that of a source.
@@ -39,7 +71,9 @@ def with_skip_trace(record: MemberRecord, reading: Instance | None) -> MemberRec
 
     The caller must already have recorded the data drift that the trace implies.
     """
-    if reading is None or not reading.skip_trace:
+    if reading is None or not reading.skip_trace or reading.skip_trace.endswith(SEARCHING_LOG):
+        return record
+    if reading.skip_trace.endswith(UNCHECKED_RESTART) and record.skip_trace == _as_compared(reading.skip_trace):
         return record
     record = replace(record, skip_trace=reading.skip_trace)
     is_stopped = any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in reading.channels)
@@ -49,6 +83,10 @@ def with_skip_trace(record: MemberRecord, reading: Instance | None) -> MemberRec
 def with_start_expected(record: MemberRecord) -> MemberRecord:
     """Return a member's record that tolerates starts of replication threads until the next probe."""
     return replace(record, skip_trace=_with_any_starts(record.skip_trace))
+
+
+def _as_compared(trace: str) -> str:
+    return trace.replace(UNCHECKED_RESTART, _COMPARED)
 
 
 def _with_any_starts(trace: str) -> str:

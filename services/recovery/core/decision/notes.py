@@ -16,7 +16,7 @@ from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import drift_of, needs_row_check, select_spreading_drift
-from services.recovery.core.cluster.skips import with_start_expected
+from services.recovery.core.cluster.skips import as_rebuilt, with_start_expected
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.operations import (
     ChangeSourceByCommitTimes,
@@ -400,6 +400,8 @@ def _assign_final_roles(record: ClusterRecord, run: Run) -> Iterator[MemberRecor
         elif recovery.change and recovery.change.kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
             yield replace(subject, owes_writes=False)
     elif recovery.kind.attaches and recovery.state.succeeded:
+        if recovery.kind is RecoveryKind.REBUILD and run.cluster.records_skip_traces:
+            subject = as_rebuilt(subject, server)
         yield replace(subject.without_drift(Cause.REWOUND), role=Role.REPLICA, process=server.process, stop_cause=None)
     elif run.is_done(StepKind.COMPARE):
         # A donor can send back the transactions that the rebuild was to remove.

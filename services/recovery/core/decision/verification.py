@@ -14,6 +14,7 @@ from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.skips import get_skip_evidence, has_unchecked_restart, without_unchecked_restart
 from services.recovery.core.decision.declarations import why_drift_returns
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.verification import (
@@ -96,7 +97,7 @@ def begin_verification(
         tables,
         record.process,
         record.drift,
-        _get_skip_trace(member.instance),
+        get_skip_evidence(member.instance),
         drift_located=located is not None,
         drift_tables=located or (),
     )
@@ -127,7 +128,7 @@ def may_have_verification_work(
     ):
         return True
     return any(
-        _is_wanted(member, snapshot.at(key), last_by_replica.get(key), policy_of(key), now)
+        _is_wanted(record, member, snapshot.at(key), last_by_replica.get(key), policy_of(key), now)
         for key, member in replicas.items()
     )
 
@@ -135,25 +136,31 @@ def may_have_verification_work(
 def is_verification_due(cluster: Cluster, member: Member, policy: Policy, now: datetime) -> bool:
     """Return whether primacy should start a verification of a replica without a request.
 
-    The reasons are suspected data drift, an applier conflict such as a duplicate key, and the policy's schedule.
+    The reasons are suspected data drift, an applier conflict such as a duplicate key, an unchecked restart (see
+    `cluster/skips.py`), and the policy's schedule.
     """
     if cluster.record is None or member.instance is None or why_incomparable(cluster, member):
         return False
     if why_drift_returns(cluster.record, cluster.servers, member.instance):
         policy = replace(policy, verify_drift=False)
-    return _is_wanted(
-        member.record, member.instance, get_recorded_verifications(cluster).get(member.record.endpoint), policy, now
-    )
+    last = get_recorded_verifications(cluster).get(member.record.endpoint)
+    return _is_wanted(cluster.record, member.record, member.instance, last, policy, now)
 
 
 def _is_wanted(
-    member: MemberRecord, server: Instance | None, last: Verification | None, policy: Policy, now: datetime
+    record: ClusterRecord,
+    member: MemberRecord,
+    server: Instance | None,
+    last: Verification | None,
+    policy: Policy,
+    now: datetime,
 ) -> bool:
     """Return whether the policy calls for a verification of a replica, given its `last` one.
 
-    One is due by `verify_interval`, or with `verify_drift` for drift or a conflict that `last` has not covered. A
-    partial or aborted `last` is ignored after an hour, and one that left out tables is ignored for drift after a day.
-    Rows that are already known to differ are verified again only by the interval.
+    One is due by `verify_interval`. With `verify_drift`, it is also due for drift or a conflict that `last` has not
+    covered, and for an unchecked restart of the replica or its primary. A partial or aborted `last` is ignored after an
+    hour, and one that left out tables is ignored for drift after a day. Rows that are already known to differ are
+    verified again only by the interval.
     """
     if last is not None and last.is_running:
         return False
@@ -164,7 +171,9 @@ def _is_wanted(
     if last is not None and _has_gaps(last) and now - (last.end_time or now) >= _DAY:
         last = None  # A table that was being altered can be compared now.
     has_new_drift = handling_of(member.drift).is_alarm and (last is None or last.drift != member.drift)
+    is_unchecked = any(map(has_unchecked_restart, filter(None, (member, record.member(record.server_uuid)))))
     is_in_doubt = has_new_drift or _has_new_conflict(server, last)
+    is_in_doubt = is_in_doubt or (is_unchecked and (last is None or last.has_covered_all_tables))
     return is_in_doubt and policy.verify_drift and _DIFFERENT_ROWS not in member.drift
 
 
@@ -174,12 +183,8 @@ def _has_gaps(verification: Verification) -> bool:
     return is_incomplete and not all(result.transient_rows for result in verification.results)
 
 
-def _get_skip_trace(server: Instance | None) -> str:
-    return "" if server is None else server.skip_trace
-
-
 def _has_new_conflict(server: Instance | None, last: Verification | None) -> bool:
-    return _get_skip_trace(server) not in ("", last.conflict if last else "")
+    return get_skip_evidence(server) not in ("", last.conflict if last else "")
 
 
 def why_incomparable(cluster: Cluster, member: Member) -> str:
@@ -415,7 +420,7 @@ def build_record_update(cluster: Cluster, verifications: Verifications) -> Recor
     """Return the record update that stores `verifications`.
 
     A replica with different rows is marked as having data drift. The mark is cleared if all suspected tables are equal,
-    unless a cause of drift persists.
+    unless a cause of drift persists. A comparison of all tables ends an unchecked restart of either server.
     """
     assert cluster.record is not None
     stored, verifications = get_recorded_verifications(cluster), dict(verifications)
@@ -433,6 +438,10 @@ def build_record_update(cluster: Cluster, verifications: Verifications) -> Recor
             if not why_drift_returns(replace(cluster.record, members=members), cluster.servers, member.instance):
                 record = record.with_data_of_primary()
             verifications[verification.replica] = replace(verification, drift=())
+        if verification.has_covered_all_tables:
+            record = without_unchecked_restart(record)
+            if cluster.primary is not None and has_unchecked_restart(cluster.primary.record):
+                notes[cluster.record.server_uuid] = without_unchecked_restart(cluster.primary.record)
         if record != member.record:
             notes[record.server_uuid] = record
     work = replace(

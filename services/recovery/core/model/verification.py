@@ -100,6 +100,11 @@ class Verification:
         return self.state is VerificationState.RUNNING
 
     @property
+    def has_covered_all_tables(self) -> bool:
+        """Whether it has run to its end, and was not narrowed to some tables."""
+        return not (self.is_running or self.tables or self.problem)
+
+    @property
     def differs(self) -> bool:
         return any(result.differs for result in self.results)
 

@@ -82,12 +82,16 @@ def search(gaps: LogGaps, log: Log, new: Instance) -> str:
     return gaps.with_skip_trace(new).skip_trace
 
 
-def has_gap(files: Sequence[str | None], applied: str, probe_count: int = 2, **facts: Any) -> bool:
+def trace_after_restart(files: Sequence[str | None], applied: str, probe_count: int = 2, **facts: Any) -> str:
     """Without a probe before the restart, the node has only a stored reading."""
     old, log = replace(OLD, **facts), Log(*files)
     gaps, new = probed(*[old] * probe_count) if probe_count else LogGaps(old), restarted(old, log, applied)
     gaps.begin_after_restart(old if probe_count else Instance(old.key), new)
-    return search(gaps, log, new) == "2/gap"
+    return search(gaps, log, new)
+
+
+def has_gap(files: Sequence[str | None], applied: str, probe_count: int = 2, **facts: Any) -> bool:
+    return trace_after_restart(files, applied, probe_count, **facts) == "2/gap"
 
 
 @pytest.mark.parametrize(
@@ -101,14 +105,38 @@ def has_gap(files: Sequence[str | None], applied: str, probe_count: int = 2, **f
         pytest.param(["[] 0-1-11", "[0-1-11] 0-1-12", "[0-1-12]"], "0-1-12", id="rotated"),
         pytest.param([f"[] {gtids(range(11, 900))} {CUT}", "[0-1-898] 0-1-899"], "0-1-899", id="damaged end"),
         pytest.param([None, "[0-1-10] 0-1-11"], "0-1-11", id="purged, with nothing new"),
-        pytest.param(["[]", "[0-1-7] 0-1-16"], "0-1-16", id="a power cut has shortened the log"),
-        pytest.param(["[]", "[]"], "0-1-90", id="rebuilt"),
-        pytest.param(["[0-1-90]"], "0-1-90", id="rebuilt, with the same file name"),
     ],
 )
 @pytest.mark.parametrize("facts", REPLICAS.values(), ids=REPLICAS.keys())
 def test_ordinary_restart_leaves_no_trace(files: list[str | None], applied: str, facts: dict[str, Any]) -> None:
-    assert not has_gap(files, applied, **facts)
+    assert trace_after_restart(files, applied, **facts) == ""
+
+
+@pytest.mark.parametrize(
+    ("files", "applied"),
+    [
+        pytest.param(["[]", "[0-1-7] 0-1-16"], "0-1-16", id="a power cut has shortened the log"),
+        pytest.param(["[]", "[]"], "0-1-90", id="restored"),
+        pytest.param(["[0-1-90]"], "0-1-90", id="restored, with the same file name"),
+    ],
+)
+@pytest.mark.parametrize("facts", REPLICAS.values(), ids=REPLICAS.keys())
+def test_restart_is_unchecked_if_the_log_is_lost(files: list[str | None], applied: str, facts: dict[str, Any]) -> None:
+    assert trace_after_restart(files, applied, **facts) == "2-unchecked"
+
+
+@pytest.mark.parametrize(("applied", "expected"), [("0-1-11", "2-unchecked"), ("0-1-10", "")], ids=["busy", "idle"])
+@pytest.mark.parametrize("probe_count", [0, 2])
+def test_restart_is_unchecked_without_logged_updates(applied: str, expected: str, probe_count: int) -> None:
+    assert trace_after_restart(["[]", "[]"], applied, probe_count, log_replica_updates=False) == expected
+
+
+def test_restart_of_a_detached_server_leaves_no_trace() -> None:
+    """A rebuild removes the channels before it copies."""
+    detached, log = replace(OLD, channels=()), Log("[0-1-90]")
+    gaps = probed(detached, detached)
+    gaps.begin_after_restart(detached, new := restarted(OLD, log, "0-1-90"))
+    assert search(gaps, log, new) == ""
 
 
 @pytest.mark.parametrize(
@@ -135,7 +163,7 @@ def test_gap_is_found_in_a_new_domain() -> None:
 @pytest.mark.parametrize("file", [f"[] 0-1-11 {CUT} 0-1-12", None], ids=["unreadable", "purged"])
 def test_unlisted_transaction_leaves_a_trace_unless_the_reading_is_from_the_store(file: str | None) -> None:
     assert has_gap([file, "[0-1-12] 0-1-13"], "0-1-13")
-    assert not has_gap([file, "[0-1-12] 0-1-13"], "0-1-13", probe_count=0)
+    assert trace_after_restart([file, "[0-1-12] 0-1-13"], "0-1-13", probe_count=0) == "2-unchecked"
     assert has_gap([file, "[0-1-12] 0-1-14"], "0-1-14", probe_count=0)
 
 
@@ -148,10 +176,19 @@ def test_stored_position_may_be_later_than_the_stored_gtids(logged: str, expecte
     assert has_gap(files, last, probe_count=0, binlog_position=position) is expected
 
 
-@pytest.mark.parametrize(("new", "expected"), [(OLD, "1/gap"), (replace(OLD, process=2), "")])
-def test_stored_trace_survives_a_restart_of_the_node(new: Instance, expected: str) -> None:
-    gaps = LogGaps(replace(OLD, skip_trace="1/gap"))
-    gaps.begin_after_restart(Instance(OLD.key), new)
+@pytest.mark.parametrize(
+    ("stored", "process", "expected"),
+    [
+        ("1/gap", 1, "1/gap"),
+        ("1/gap", 2, ""),
+        ("1-unchecked", 1, "1-unchecked"),
+        ("1-searching", 1, "1-unchecked"),
+        ("1-searching", 2, "2-unchecked"),
+    ],
+)
+def test_stored_trace_survives_a_restart_of_the_node(stored: str, process: int, expected: str) -> None:
+    gaps = LogGaps(replace(OLD, skip_trace=stored))
+    gaps.begin_after_restart(Instance(OLD.key), new := replace(OLD, process=process))
     assert search(gaps, Log(), new) == expected
 
 
@@ -163,8 +200,8 @@ def test_stored_trace_survives_a_restart_of_the_node(new: Instance, expected: st
         pytest.param(["[] 0-1-11", "[0-1-11]"], "0-1-12", "2/gap", id="the last"),
         pytest.param(["[] 0-1-11", "[0-1-11] 0-1-13"], "0-1-13", "2/gap", id="the last, and it has continued"),
         pytest.param(["[] 0-1-11 0-3-12", "[0-1-11,0-3-12] 0-1-13"], "0-1-13", "", id="complete"),
-        pytest.param([None, "[0-1-12] 0-1-13"], "0-1-13", "", id="purged"),
-        pytest.param([None, None], "0-1-13", "", id="no privilege"),
+        pytest.param([None, "[0-1-12] 0-1-13"], "0-1-13", "2-unchecked", id="purged"),
+        pytest.param([None, None], "0-1-13", "2-unchecked", id="no privilege"),
         pytest.param(["[] 0-2-1", "[0-2-1]"], "0-1-900", "", id="provisioned"),
         pytest.param(["[] 0-2-1", "[0-2-1] 0-1-901"], "0-1-901", "", id="provisioned, and it has continued"),
         pytest.param(["[] 0-2-1 0-2-901 0-1-901", "[0-2-901,0-1-901]"], "0-1-901", "", id="it has written first"),
@@ -184,8 +221,8 @@ def test_unknown_replica_is_searched_from_its_previous_file(
         pytest.param([900, 400, 400, 400], "2/gap", id="a crash loop"),
         pytest.param([1 << 30, 400, MIN_SEARCHED_BYTES - 401, 400], "2/gap", id="a full file before short ones"),
         pytest.param([900, 400, 400, 1 << 30], "2/gap", id="the present file does not count"),
-        pytest.param([900, 400, MIN_SEARCHED_BYTES - 400, 400], "", id="the gap is too old"),
-        pytest.param([], "", id="the files cannot be listed"),
+        pytest.param([900, 400, MIN_SEARCHED_BYTES - 400, 400], "2-unchecked", id="the gap is too old"),
+        pytest.param([], "2-unchecked", id="the files cannot be listed"),
     ],
 )
 def test_search_of_an_unknown_replica_begins_before_short_files(sizes: list[int], expected: str) -> None:
@@ -198,7 +235,7 @@ def test_search_of_an_unknown_replica_begins_before_short_files(sizes: list[int]
     assert search(gaps, log, new) == expected
 
 
-@pytest.mark.parametrize(("logged", "expected"), [("0-1-11 0-1-13", "2/gap"), ("0-1-12 0-1-13", "")])
+@pytest.mark.parametrize(("logged", "expected"), [("0-1-11 0-1-13", "2/gap"), ("0-1-12 0-1-13", "2-unchecked")])
 def test_replica_at_the_address_of_another_server_is_unknown(logged: str, expected: str) -> None:
     other = replace(OLD, server_id=3, binlog_position=BinlogPosition("binlog.000007", 5))
     log, gaps = Log(f"[0-1-11] {logged}", "[0-1-13]"), probed(other, other)
@@ -303,12 +340,15 @@ def test_second_restart_after_one_probe_is_searched_too(is_finished: bool) -> No
     log = Log("[] 0-1-11", "[0-1-11] 0-1-13", "[0-1-13]")
     gaps, first = probed(OLD, OLD), restarted(OLD, Log("", ""), "0-1-11")
     gaps.begin_after_restart(OLD, first)
-    assert not (search(gaps, log, first) if is_finished else gaps.with_skip_trace(first).skip_trace)
+    first = gaps.with_skip_trace(first)
+    assert first.skip_trace == "2-searching"
+    assert not (is_finished and search(gaps, log, first))
+    first = replace(first, skip_trace="")
     gaps.begin_after_restart(first, second := restarted(first, log, "0-1-13"))
     assert search(gaps, log, second) == "3/gap"
 
 
-@pytest.mark.parametrize(("stored", "expected"), [(None, "2/gap"), (OLD, "")])
+@pytest.mark.parametrize(("stored", "expected"), [(None, "2/gap"), (OLD, "2-unchecked")])
 def test_search_that_finds_no_end_counts_as_a_gap_after_a_probe(stored: Instance | None, expected: str) -> None:
     gaps, new = LogGaps(stored) if stored else probed(OLD, OLD), restarted(OLD, Log("", ""), "0-1-11")
     gaps.begin_after_restart(OLD, new)
@@ -322,7 +362,7 @@ def test_search_that_finds_no_end_counts_as_a_gap_after_a_probe(stored: Instance
 def test_reset_of_the_log_ends_the_search() -> None:
     gaps, new = probed(OLD, OLD), restarted(OLD, Log("", ""), "0-1-11")
     gaps.begin_after_restart(OLD, new)
-    assert search(gaps, Log(), replace(new, binlog_position=BinlogPosition("binlog.000001", 4))) == ""
+    assert search(gaps, Log(), replace(new, binlog_position=BinlogPosition("binlog.000001", 4))) == "2-unchecked"
 
 
 def test_trace_stays_until_the_next_restart() -> None:

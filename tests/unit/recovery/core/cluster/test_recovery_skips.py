@@ -8,7 +8,13 @@ from typing import Any
 import pytest
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.skips import may_have_skipped, with_skip_trace
+from services.recovery.core.cluster.skips import (
+    as_rebuilt,
+    has_unchecked_restart,
+    may_have_skipped,
+    with_skip_trace,
+    without_unchecked_restart,
+)
 from services.recovery.core.decision.notes import build_publication_notes
 from services.recovery.core.servers.record import MemberRecord, StopCause
 from services.shared.group_version import GroupVersion
@@ -34,6 +40,8 @@ RECORD = MemberRecord(A.server_uuid, A.key, Role.REPLICA)
         pytest.param(Flavor.MARIADB, "8/2", {"skip_trace": "7/"}, True, id="another process"),
         pytest.param(Flavor.MARIADB, "8/gap", {"skip_trace": "7/"}, True, id="a gap in the log"),
         pytest.param(Flavor.MARIADB, "8/gap", {"drift": (Drift(Cause.FILTERED),)}, False, id="the gap of a filter"),
+        pytest.param(Flavor.MARIADB, "8-searching", {}, False, id="the log is being searched"),
+        pytest.param(Flavor.MARIADB, "8-unchecked", {}, False, id="the log proves nothing"),
     ],
 )
 def test_only_a_new_trace_is_suspicious(flavor: Flavor, trace: str, facts: dict[str, Any], expected: bool) -> None:
@@ -45,6 +53,29 @@ def test_start_of_a_thread_that_was_seen_stopped_is_excused_once() -> None:
     started = replace(A, flavor=Flavor.MARIADB, skip_trace="7/3")
     assert not may_have_skipped(record, started)
     assert may_have_skipped(with_skip_trace(record, started), replace(started, skip_trace="7/4"))
+
+
+def test_unchecked_restart_is_recorded_until_the_rows_are_compared() -> None:
+    restarted = replace(STOPPED, flavor=Flavor.MARIADB, skip_trace="7-unchecked")
+    record = with_skip_trace(RECORD, restarted)
+    for later_trace in ("", "8-searching"):
+        assert has_unchecked_restart(with_skip_trace(record, replace(restarted, skip_trace=later_trace)))
+    assert may_have_skipped(record, replace(restarted, skip_trace="7/1")), "its stopped thread excuses no skip"
+
+    compared = without_unchecked_restart(record)
+    assert not has_unchecked_restart(with_skip_trace(compared, restarted))
+    assert has_unchecked_restart(with_skip_trace(compared, replace(restarted, skip_trace="8-unchecked")))
+
+
+@pytest.mark.parametrize("trace", ["7-unchecked", "7/2"])
+def test_rebuild_needs_no_verification(trace: str) -> None:
+    copy = replace(A, flavor=Flavor.MARIADB, process=8, skip_trace="8-unchecked")
+    assert not has_unchecked_restart(with_skip_trace(as_rebuilt(replace(RECORD, skip_trace=trace), copy), copy))
+
+
+def test_rebuild_without_a_restart_keeps_the_trace_of_an_earlier_skip() -> None:
+    copy = replace(A, flavor=Flavor.MARIADB, process=7, skip_trace="7/2")
+    assert not may_have_skipped(as_rebuilt(with_skip_trace(RECORD, copy), copy), copy)
 
 
 @pytest.mark.parametrize("version", GroupVersion)

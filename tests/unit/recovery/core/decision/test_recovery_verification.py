@@ -28,6 +28,8 @@ UP, A, B = primary(reading=READ), replica("a", io_state=ThreadState.ON), replica
 SKIPPED, DIFFERENT = Drift(Cause.SKIPPED), Drift(Cause.DIFFERENT_ROWS)
 CLEAN = record_of(UP, A, B)
 IN_DOUBT = with_facts(CLEAN, A, drift=(SKIPPED,))
+UNCHECKED = with_facts(CLEAN, A, skip_trace="7-unchecked")
+PROMOTED_UNCHECKED = with_facts(CLEAN, UP, skip_trace="7-unchecked")
 DIFFERS, UNCOMPARED = TableResult("d.t", True, "rows differ", ("id=1",)), TableResult("d.t", False, "no key")
 OTHER = replace(DIFFERS, table="d.u")
 MEMORY = replace(UNCOMPARED, transient_rows=True)
@@ -169,6 +171,16 @@ def test_it_outlasts_a_promotion_only_of_a_replica_that_was_as_equal(of_new_prim
             IN_DOUBT, rules.end_verification(running(), NOW, "cancelled"), Policy(), True, id="cancelled a day ago"
         ),
         pytest.param(with_facts(CLEAN, A, drift=(DIFFERENT,)), None, Policy(), False, id="known to differ"),
+        pytest.param(UNCHECKED, rules.end_verification(running(CLEAN), NOW), Policy(), True, id="unchecked restart"),
+        pytest.param(PROMOTED_UNCHECKED, None, Policy(), True, id="unchecked restart of the primary"),
+        pytest.param(UNCHECKED, None, Policy(verify_drift=False), False, id="unchecked, but switched off"),
+        pytest.param(
+            UNCHECKED,
+            rules.end_verification(running(CLEAN), NOW + DAY, "cancelled"),
+            Policy(),
+            False,
+            id="unchecked, but just cancelled",
+        ),
         pytest.param(
             CLEAN, rules.end_verification(running(CLEAN), NOW), Policy(verify_interval=DAY), True, id="scheduled"
         ),
@@ -181,6 +193,24 @@ def test_when_it_is_due(record: ClusterRecord, last: Verification | None, policy
     member = (cluster := cluster_with(record, last=last)).member_at(A.key)
     assert member is not None
     assert rules.is_verification_due(cluster, member, policy, NOW + DAY) is expected
+
+
+@pytest.mark.parametrize("record", [UNCHECKED, PROMOTED_UNCHECKED], ids=["replica", "primary"])
+@pytest.mark.parametrize(
+    ("fields", "problem", "expected"),
+    [
+        pytest.param({}, "", ["7-compared"], id="equal"),
+        pytest.param({"results": (UNCOMPARED,)}, "", ["7-compared"], id="a table can never be compared"),
+        pytest.param({"tables": ("t",)}, "", [], id="narrowed"),
+        pytest.param({}, "cancelled", [], id="cancelled"),
+    ],
+)
+def test_comparison_of_all_tables_ends_an_unchecked_restart(
+    record: ClusterRecord, fields: dict[str, Any], problem: str, expected: list[str]
+) -> None:
+    ended = rules.end_verification(running(record, **fields), NOW, problem)
+    update = rules.build_record_update(cluster_with(record), {A.key: ended})
+    assert [note.skip_trace for note in update.notes] == expected
 
 
 def test_ignoring_every_table_proves_nothing() -> None:
