@@ -215,7 +215,13 @@ def _availability(cells: Sequence[Line]) -> Iterable[str]:
         "The hosts have names and a name server, and primacy is installed by its documented commands. The"
         " [networks](../../benchmarks/availability/environments.py) add aliases, virtual IPs, IPv6, changing addresses,"
         " and slow or hanging DNS. The deployments add nodes on the database hosts, a node that reaches no server,"
-        " other topologies, other server settings, and a fleet in `advise`. A cell fails unless all of this holds:"
+        " other topologies, other server settings, and a fleet in `advise`."
+    )
+    yield (
+        "With slow or hanging DNS, the servers have `skip_name_resolve`, and strict clusters whose DNS hangs replicate"
+        " by address, as `primacy preflight` advises. So the table leaves out"
+        " [the longer outage](limits.md#dns-outages) of a strict cluster whose channels have names. A cell fails unless"
+        " all of this holds:"
     )
     yield (
         "- While the primary works, the application gets no error, except that a switchover closes its connections."
