@@ -126,5 +126,9 @@ async def test_unchecked_restart_is_a_remark_until_the_rows_are_compared(
         await operator.run("policy set shop --verify-drift --reason test")
 
         replicas = sorted(server.endpoint for server in ((p, b) if is_promoted else (a,)))
-        assert sorted(await await_results(suite)) == [(replica, Verification.STATE_EQUAL) for replica in replicas]
+
+        async def are_equal() -> bool:
+            return sorted(await await_results(suite)) == [(replica, Verification.STATE_EQUAL) for replica in replicas]
+
+        await eventually(are_equal, within=60, message=suite.logs)
         await eventually(is_healthy_without_remark, within=60, message=suite.logs)

@@ -49,7 +49,7 @@ def without_unchecked_restart(record: MemberRecord) -> MemberRecord:
 def as_rebuilt(record: MemberRecord, server: Instance) -> MemberRecord:
     """Return a member's record after its rebuild. The restart with a new binary log hides no skip."""
     # A hook may copy without a restart. The trace of an earlier skip then stays, and must not count again.
-    if server.flavor is not Flavor.MARIADB or record.skip_trace.startswith(f"{server.process}/"):
+    if server.flavor is not Flavor.MARIADB or _has_recorded_skip(record, server):
         return record
     return replace(record, skip_trace=f"{server.process}{_COMPARED}")
 
@@ -73,7 +73,9 @@ def with_skip_trace(record: MemberRecord, reading: Instance | None) -> MemberRec
     """
     if reading is None or not reading.skip_trace or reading.skip_trace.endswith(SEARCHING_LOG):
         return record
-    if reading.skip_trace.endswith(UNCHECKED_RESTART) and record.skip_trace == _as_compared(reading.skip_trace):
+    # Nodes search from their own readings, so the former leader may have found a gap that this one cannot list.
+    is_covered = record.skip_trace == _as_compared(reading.skip_trace) or _has_recorded_skip(record, reading)
+    if reading.skip_trace.endswith(UNCHECKED_RESTART) and is_covered:
         return record
     record = replace(record, skip_trace=reading.skip_trace)
     is_stopped = any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in reading.channels)
@@ -83,6 +85,11 @@ def with_skip_trace(record: MemberRecord, reading: Instance | None) -> MemberRec
 def with_start_expected(record: MemberRecord) -> MemberRecord:
     """Return a member's record that tolerates starts of replication threads until the next probe."""
     return replace(record, skip_trace=_with_any_starts(record.skip_trace))
+
+
+def _has_recorded_skip(record: MemberRecord, server: Instance) -> bool:
+    """Return whether the record has the evidence of a skip for the present process of a MariaDB server."""
+    return record.skip_trace.startswith(f"{server.process}/")
 
 
 def _as_compared(trace: str) -> str:

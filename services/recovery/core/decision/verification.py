@@ -97,7 +97,7 @@ def begin_verification(
         tables,
         record.process,
         record.drift,
-        get_skip_evidence(member.instance),
+        _get_skip_trace(member),
         drift_located=located is not None,
         drift_tables=located or (),
     )
@@ -171,16 +171,33 @@ def _is_wanted(
     if last is not None and _has_gaps(last) and now - (last.end_time or now) >= _DAY:
         last = None  # A table that was being altered can be compared now.
     has_new_drift = handling_of(member.drift).is_alarm and (last is None or last.drift != member.drift)
-    is_unchecked = any(map(has_unchecked_restart, filter(None, (member, record.member(record.server_uuid)))))
+    primary = record.member(record.server_uuid)
+    is_unchecked = has_unchecked_restart(member) or (
+        primary is not None and has_unchecked_restart(primary) and not _is_against_present_primary(last, record)
+    )
     is_in_doubt = has_new_drift or _has_new_conflict(server, last)
     is_in_doubt = is_in_doubt or (is_unchecked and (last is None or last.has_covered_all_tables))
     return is_in_doubt and policy.verify_drift and _DIFFERENT_ROWS not in member.drift
+
+
+def _is_against_present_primary(verification: Verification | None, record: ClusterRecord) -> bool:
+    """Return whether a verification has compared all tables with the primary since its promotion."""
+    if verification is None or verification.end_time is None or not verification.has_covered_all_tables:
+        return False
+    is_recent = record.publish_time is None or verification.end_time >= record.publish_time
+    return is_recent and verification.primary == record.endpoint
 
 
 def _has_gaps(verification: Verification) -> bool:
     """Return whether a finished verification has left out a table that a later verification might compare."""
     is_incomplete = verification.state is VerificationState.INCOMPLETE
     return is_incomplete and not all(result.transient_rows for result in verification.results)
+
+
+def _get_skip_trace(member: Member) -> str:
+    """Return the trace that a verification accounts for: the evidence of a skip, or else an unchecked restart."""
+    unchecked = member.record.skip_trace if has_unchecked_restart(member.record) else ""
+    return get_skip_evidence(member.instance) or unchecked
 
 
 def _has_new_conflict(server: Instance | None, last: Verification | None) -> bool:
@@ -277,7 +294,9 @@ def _may_have_changed(member: Member, verification: Verification) -> bool:
     record = member.record
     has_conflict = record.stop_cause is StopCause.CONFLICT or _has_new_conflict(member.instance, verification)
     is_other_copy = record.role is Role.COPYING or record.process not in (0, verification.process)
-    return has_conflict or is_other_copy or record.drift != verification.drift
+    # The process of a writable replica is not recorded, so only this shows its restart.
+    is_unchecked = has_unchecked_restart(record) and _get_skip_trace(member) != verification.conflict
+    return has_conflict or is_other_copy or is_unchecked or record.drift != verification.drift
 
 
 def select_tables(
@@ -420,7 +439,8 @@ def build_record_update(cluster: Cluster, verifications: Verifications) -> Recor
     """Return the record update that stores `verifications`.
 
     A replica with different rows is marked as having data drift. The mark is cleared if all suspected tables are equal,
-    unless a cause of drift persists. A comparison of all tables ends an unchecked restart of either server.
+    unless a cause of drift persists. A comparison of all tables ends an unchecked restart of the replica. That of the
+    primary ends when every other member has been compared with it.
     """
     assert cluster.record is not None
     stored, verifications = get_recorded_verifications(cluster), dict(verifications)
@@ -440,10 +460,12 @@ def build_record_update(cluster: Cluster, verifications: Verifications) -> Recor
             verifications[verification.replica] = replace(verification, drift=())
         if verification.has_covered_all_tables:
             record = without_unchecked_restart(record)
-            if cluster.primary is not None and has_unchecked_restart(cluster.primary.record):
-                notes[cluster.record.server_uuid] = without_unchecked_restart(cluster.primary.record)
         if record != member.record:
             notes[record.server_uuid] = record
+    if cluster.primary is not None and has_unchecked_restart(cluster.primary.record):
+        latest = (verifications.get(member.record.endpoint) for member in cluster.others)
+        if all(_is_against_present_primary(verification, cluster.record) for verification in latest):
+            notes[cluster.record.server_uuid] = without_unchecked_restart(cluster.primary.record)
     work = replace(
         cluster.record.planned_work, verifications=tuple(verifications[key] for key in sorted(verifications))
     )

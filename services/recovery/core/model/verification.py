@@ -63,7 +63,7 @@ class Verification:
         tables: The requested table patterns. Empty means all tables.
         process: Identifies the replica's mysqld process.
         drift: The replica's drift that this comparison accounts for.
-        conflict: The replica's `Instance.skip_trace`, which is not a description of a conflict.
+        conflict: The replica's skip trace (see `cluster/skips.py`), which is not a description of a conflict.
         problem: Why the comparison ended before its last table, or "" if it did not.
         results: The first tables that differ or were not compared. The counts include all tables.
         ignored_table_count: The number of tables that the policy's `verify_ignore_tables` leaves out.

@@ -67,6 +67,13 @@ def test_unchecked_restart_is_recorded_until_the_rows_are_compared() -> None:
     assert has_unchecked_restart(with_skip_trace(compared, replace(restarted, skip_trace="8-unchecked")))
 
 
+def test_gap_counts_only_once_if_another_leader_cannot_list_it() -> None:
+    with_gap = replace(A, flavor=Flavor.MARIADB, process=7, skip_trace="7/gap")
+    record = with_skip_trace(with_skip_trace(RECORD, with_gap), replace(with_gap, skip_trace="7-unchecked"))
+    assert not has_unchecked_restart(record)
+    assert not may_have_skipped(record, with_gap)
+
+
 @pytest.mark.parametrize("trace", ["7-unchecked", "7/2"])
 def test_rebuild_needs_no_verification(trace: str) -> None:
     copy = replace(A, flavor=Flavor.MARIADB, process=8, skip_trace="8-unchecked")

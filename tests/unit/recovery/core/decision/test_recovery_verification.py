@@ -130,7 +130,14 @@ def test_replica_loses_its_drift_only_with_its_source() -> None:
 
 @pytest.mark.parametrize(
     "facts",
-    [{}, {"process": 77}, {"drift": (DIFFERENT,)}, {"role": Role.COPYING}, {"stop_cause": StopCause.CONFLICT}],
+    [
+        {},
+        {"process": 77},
+        {"drift": (DIFFERENT,)},
+        {"role": Role.COPYING},
+        {"stop_cause": StopCause.CONFLICT},
+        {"skip_trace": "8-unchecked"},
+    ],
     ids=str,
 )
 def test_it_starts_again_if_the_rows_may_have_changed(facts: dict[str, Any]) -> None:
@@ -195,7 +202,6 @@ def test_when_it_is_due(record: ClusterRecord, last: Verification | None, policy
     assert rules.is_verification_due(cluster, member, policy, NOW + DAY) is expected
 
 
-@pytest.mark.parametrize("record", [UNCHECKED, PROMOTED_UNCHECKED], ids=["replica", "primary"])
 @pytest.mark.parametrize(
     ("fields", "problem", "expected"),
     [
@@ -206,11 +212,22 @@ def test_when_it_is_due(record: ClusterRecord, last: Verification | None, policy
     ],
 )
 def test_comparison_of_all_tables_ends_an_unchecked_restart(
-    record: ClusterRecord, fields: dict[str, Any], problem: str, expected: list[str]
+    fields: dict[str, Any], problem: str, expected: list[str]
 ) -> None:
-    ended = rules.end_verification(running(record, **fields), NOW, problem)
-    update = rules.build_record_update(cluster_with(record), {A.key: ended})
+    ended = rules.end_verification(running(UNCHECKED, **fields), NOW, problem)
+    update = rules.build_record_update(cluster_with(UNCHECKED), {A.key: ended})
     assert [note.skip_trace for note in update.notes] == expected
+
+
+def test_unchecked_restart_of_a_promoted_server_ends_with_the_last_replica() -> None:
+    record = replace(PROMOTED_UNCHECKED, publish_time=NOW)
+    of_a, of_b = (rules.end_verification(running(record, server), NOW) for server in (A, B))
+    cluster = cluster_with(record, last=of_a)
+    assert [rules.is_verification_due(cluster, member, Policy(), NOW) for member in cluster.others] == [False, True]
+
+    for last_of_b, expected in (of_b, ["7-compared"]), (replace(of_b, end_time=NOW - DAY), []):
+        update = rules.build_record_update(cluster, {A.key: of_a, B.key: last_of_b})
+        assert [note.skip_trace for note in update.notes] == expected
 
 
 def test_ignoring_every_table_proves_nothing() -> None:
