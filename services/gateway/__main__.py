@@ -49,7 +49,7 @@ async def serving(settings: GatewaySettings, trust: TrustSource) -> AsyncIterato
         raise UnsafeListener(problem)
     listener = HttpListener(settings, settings.listen)
     async with AsyncExitStack() as stack:
-        ports = GatewayPorts(partial(open_wide_channel, settings=settings))
+        ports = GatewayPorts(partial(open_channel, settings=settings), partial(open_wide_channel, settings=settings))
         service = await stack.enter_async_context(assemble(settings, ports))
         channels, routing = service.channels, service.routing
         authentication = Authentication(settings, listener.port, trust)
@@ -63,9 +63,7 @@ async def serving(settings: GatewaySettings, trust: TrustSource) -> AsyncIterato
         if settings.tls_enabled:
             enrollments = Enrollments(settings, config_path(os.environ), channels["consensus"])
         app = Gateway(settings, authentication, calls, methods, routing, orchestrator, console, enrollments)
-        peers = Peers(
-            Service.GATEWAY, partial(open_channel, settings=settings), settings.consensus_endpoint, settings.peers
-        )
+        peers = Peers(Service.GATEWAY, ports.open_channel, settings.consensus_endpoint, settings.peers)
         stack.push_async_callback(peers.close)
         async with asyncio.TaskGroup() as tasks:
             followers = list(map(tasks.create_task, (service.run(), trust.run(), peers.follow(console.set_peers))))

@@ -12,9 +12,12 @@ import grpc
 from services.gateway.clusters import Clusters
 from services.gateway.directory import DirectoryFollower
 from services.gateway.known_routers import store_routers
+from services.gateway.quorum import QuorumCheck
 from services.gateway.routing import Routing
 from services.gateway.settings import GatewaySettings
+from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.rpc.assembly import OpenChannel
+from services.shared.runtime.rpc.peers import Peers
 from services.shared.runtime.rpc.timestamps import on_steady_clock
 
 
@@ -22,6 +25,7 @@ from services.shared.runtime.rpc.timestamps import on_steady_clock
 class GatewayPorts:
     """The outside of the routing; `open_wide_channel` returns a channel for hundreds of concurrent calls."""
 
+    open_channel: OpenChannel
     open_wide_channel: OpenChannel
 
 
@@ -61,6 +65,8 @@ async def assemble(settings: GatewaySettings, ports: GatewayPorts) -> AsyncItera
             for name, endpoint in endpoints.items()
         }
         directory = DirectoryFollower(channels["consensus"])
-        clusters = Clusters(directory, on_steady_clock(channels["discovery"]))
+        voters = await stack.enter_async_context(Peers(Service.CONSENSUS, ports.open_channel, consensus_endpoint=""))
+        quorum = QuorumCheck(channels["consensus"], voters.channel)
+        clusters = Clusters(directory, quorum, on_steady_clock(channels["discovery"]))
         routing = Routing(directory, clusters)
         yield GatewayService(channels, directory, clusters, routing)

@@ -22,6 +22,7 @@ from primacy.topology.v1 import topology_pb2
 from services.gateway.addresses import routed_address
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.evidence import evidence_about, is_safe_to_keep, list_members_to_probe
+from services.gateway.quorum import QuorumCheck
 from services.shared.replication.data_age import DownPrimary, down_primary
 from services.shared.replication.readiness import Readiness, readiness_of
 from services.shared.runtime.clock import monotonic_s
@@ -50,8 +51,8 @@ _CATCH_UP_S: Final = 2.0
 _TOLERATED_SHARE: Final = 0.7
 """Share of the failure timeout for which a primary is kept without evidence. Load balancers get the rest."""
 _GRACE: Final = timedelta(seconds=30)
-"""How long a replica may miss its probes if this node is late, or if an automatic failover could lose no write.
-It is limited because an operator beyond a partition may force one."""
+"""How long a replica may miss its probes if this node is late or awaits an election, or if an automatic failover could
+lose no write. It is limited because an operator beyond a partition may force one."""
 
 
 class Standing(enum.StrEnum):
@@ -79,8 +80,11 @@ class ClusterFollower:
         used_at: Monotonic time of the last request.
     """
 
-    def __init__(self, primary: PublishedPrimary, directory: DirectoryFollower, discovery: grpc.aio.Channel) -> None:
+    def __init__(
+        self, primary: PublishedPrimary, directory: DirectoryFollower, quorum: QuorumCheck, discovery: grpc.aio.Channel
+    ) -> None:
         self._primary = primary
+        self._quorum = quorum
         self._directory = directory
         self._discovery = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
         self.members: dict[str, topology_pb2.Instance] | None = None
@@ -205,6 +209,7 @@ class ClusterFollower:
 
     async def _verify(self, probe_s: float) -> None:
         """Probe the replicas that matter, because their routine probes are too rare, and record the result."""
+        self._quorum.request()
         members = self.members.values() if self.members else (await self._read()).instances
         await self._probe([member.endpoint for member in list_members_to_probe(self._primary, members)], probe_s)
         requested_at = monotonic_s()
@@ -254,7 +259,12 @@ class ClusterFollower:
         return timedelta.max if is_new and self._directory.leader_contact_at is None else _GRACE
 
     def _awaits_election(self) -> bool:
-        """Return whether a recent overload still explains why this node has no leader."""
+        """Return whether something other than a partition explains why this node has no leader.
+
+        Either a majority has none, or the nodes were overloaded of late, so that the others may not respond in time.
+        """
+        if monotonic_s() < self._quorum.leaderless_at + self._tolerated_s():
+            return True
         contact_at = self._directory.leader_contact_at
         return contact_at is not None and contact_at < self._late_at and monotonic_s() < self._election_due_at
 
@@ -296,15 +306,17 @@ class ClusterFollower:
 class Clusters:
     """Starts a follower for each cluster on the first request."""
 
-    def __init__(self, directory: DirectoryFollower, discovery: grpc.aio.Channel) -> None:
+    def __init__(self, directory: DirectoryFollower, quorum: QuorumCheck, discovery: grpc.aio.Channel) -> None:
         self._directory = directory
+        self._quorum = quorum
         self._discovery = discovery
         self._followers: dict[str, ClusterFollower] = {}
         self._new: asyncio.Queue[str] = asyncio.Queue()
 
     def of(self, primary: PublishedPrimary) -> ClusterFollower:
         if primary.cluster_id not in self._followers:
-            self._followers[primary.cluster_id] = ClusterFollower(primary, self._directory, self._discovery)
+            follower = ClusterFollower(primary, self._directory, self._quorum, self._discovery)
+            self._followers[primary.cluster_id] = follower
             self._new.put_nowait(primary.cluster_id)
         follower = self._followers[primary.cluster_id]
         follower.used_at = monotonic_s()
@@ -312,6 +324,7 @@ class Clusters:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._quorum.run())
             while True:
                 tasks.create_task(self._follow(await self._new.get()))
 

@@ -252,7 +252,7 @@ class Node:
             await self.recovery.run()
 
     async def _run_gateway(self, process: Process) -> None:
-        ports = gateway.GatewayPorts(process.open_channel)
+        ports = gateway.GatewayPorts(process.open_channel, process.open_channel)
         async with gateway.assemble(_settings(GatewaySettings, self.site), ports) as service:
             self.routing = service.routing
             self._world.changed()

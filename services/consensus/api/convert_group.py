@@ -148,6 +148,7 @@ def status_to_proto(app: ConsensusApp, listed: Configuration) -> pb.GetStatusRes
         store_health=app.loop.watch.health.value,
         shared_backend=core.backend.name if core.backend else "",
         backend_problem=core.backend.problem if core.backend else "",
+        staleness=None if core.leader_contact_at is None else convert.nanoseconds_to_proto(app.staleness_ns()),
     )
 
 

@@ -167,6 +167,36 @@ async def test_third_node_that_reaches_no_server_stops_no_writes_and_reports_no_
             await await_health(world)
 
 
+@pytest.mark.parametrize(
+    ("flavor", "topology"),
+    [
+        pytest.param(Flavor.MARIADB, "p@dc1 -> r1@dc2", id="pair", marks=MARIADB),
+        pytest.param(Flavor.MYSQL, "p@dc1 -> r1@dc2 r2@dc3", id="three", marks=MYSQL),
+    ],
+)
+async def test_slow_election_after_the_loss_of_a_replicas_host_stops_no_writes_but_a_partition_does(
+    flavor: Flavor, topology: str
+) -> None:
+    """Timers that have backed off delay an election by up to 10 s. Here, neither of the other nodes may lead."""
+    layout = replace(pair(flavor), topology=topology, node_sites=("dc1", "dc2", "dc3"))
+    async with install_world(layout, Environment(shared_hosts=True), applications=False) as world:
+        await world.require("node transfer dc2")
+        for name in ("dc1", "dc3"):
+            await world.require(f"node update {name} --preference 0")
+        await world.start_applications(["dc1"])
+        await await_health(world)
+        writes, errors = world.ledger.writes, world.ledger.errors
+        errors.clear()  # The application has started before HAProxy.
+
+        with world.silenced(world.nodes[1].host):
+            end_time = time.time() + 10
+            await eventually(lambda: errors or writes[-1].send_time > end_time, within=90)
+            assert errors == []
+
+            with world.silenced(world.nodes[2].host):
+                await eventually(lambda: errors, within=12, message="the withdrawal, well before that after 30 s")
+
+
 @MYSQL
 async def test_strict_primary_that_dies_just_after_its_replica_has_reconnected_is_replaced() -> None:
     """This also follows the first switchover of a cluster, after which primacy shortens `replica_net_timeout`."""

@@ -1,4 +1,4 @@
-"""How long a gateway without a leader keeps a primary whose only replica is down, after its node was overloaded."""
+"""How long a gateway without a leader keeps a primary whose only replica is down, if the election is delayed."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 
 from services.gateway.clusters import ClusterFollower, Standing
 from services.gateway.directory import DirectoryFollower, PublishedPrimary
+from services.gateway.quorum import QuorumCheck
 from services.shared.registry.policy import Policy
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.system import SYSTEM, RealSystem
@@ -52,17 +53,20 @@ class SlowDiscovery:
         return response
 
 
-async def seconds_until_withdrawal(slow_s: float, last_contact_s: float) -> float:
+async def seconds_until_withdrawal(slow_s: float, last_contact_s: float, majority_s: float = -1) -> float:
+    """A majority confirms for `majority_s` that it has no leader either."""
     SYSTEM.set(LoopSystem())
     channel: Any = SlowDiscovery(slow_s)
-    directory = Directory(channel)
-    follower = ClusterFollower(PRIMARY, directory, channel)
+    directory, quorum = Directory(channel), QuorumCheck(channel, lambda _: channel)
+    follower = ClusterFollower(PRIMARY, directory, quorum, channel)
     began_at = monotonic_s()
     async with asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         following = tasks.create_task(follower.run())
         while follower.standing(PRIMARY) is not Standing.DOUBTFUL:
             if monotonic_s() - began_at <= last_contact_s:
                 directory.leader_contact_at = monotonic_s()
+            if monotonic_s() - began_at <= majority_s:
+                quorum.leaderless_at = monotonic_s()
             await asyncio.sleep(0.1)
         following.cancel()
     return monotonic_s() - began_at
@@ -82,3 +86,13 @@ def test_overload_delays_the_withdrawal_within_bounds(
     slow_s: float, last_contact_s: float, earliest_s: float, latest_s: float
 ) -> None:
     assert earliest_s <= run_virtually(seconds_until_withdrawal(slow_s, last_contact_s)) <= latest_s
+
+
+@pytest.mark.parametrize(
+    ("majority_s", "earliest_s", "latest_s"),
+    [pytest.param(8, 10, 11, id="partition-during-the-election"), pytest.param(60, 27, 31, id="endless-election")],
+)
+def test_leaderless_majority_delays_the_withdrawal_within_bounds(
+    majority_s: float, earliest_s: float, latest_s: float
+) -> None:
+    assert earliest_s <= run_virtually(seconds_until_withdrawal(0, 0, majority_s)) <= latest_s
