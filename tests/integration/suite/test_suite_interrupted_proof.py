@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import signal
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -11,9 +12,11 @@ import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
 from lab.nodes.backup import NodeBackup
 from lab.nodes.outcome import ended_recovery, is_writable
 from lab.writer import Writer
+from services.shared.runtime.config.nodes import Service
 from tests.integration.suite.test_suite_two_servers import Pair, pair_of, waits_for_replica
 
 pytestmark = [
@@ -23,6 +26,10 @@ pytestmark = [
     ),
 ]
 STRICT = "--durability strict"
+
+
+class NeedlessFailover(Exception):
+    """A primary was replaced although its replica received from it."""
 
 
 def source_side(server: LabInstance) -> str:
@@ -65,8 +72,9 @@ async def assert_failover_is_refused(pair: Pair) -> str:
 
 async def assert_heals_with_primary(pair: Pair, *, is_restored: bool = False) -> None:
     primary, _ = pair.fleet
-    await primary.network.heal()
     await primary.start()
+    await pair.suite.caught_up()  # Before the replica reconnects; the last test of this file has the other order.
+    await primary.network.heal()
     if is_restored:  # The lost group may have replaced this primary, so only an operator can reopen it.
 
         async def advises_reopening() -> bool:
@@ -200,3 +208,41 @@ async def test_restored_group_promotes_no_replica_by_an_earlier_reading(
         assert "gives up the writes since" in choices, choices
         await assert_heals_with_primary(pair, is_restored=True)
         assert not await writer.lost_ids(replica)
+
+
+@pytest.mark.xfail(
+    strict=True,
+    raises=NeedlessFailover,
+    reason="the reading that ends the refusal also disproves the finding, but recovery may get it before analysis",
+)
+async def test_primary_stays_if_its_replica_notices_its_return_first(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with pair_of(lab, tmp_path, flavor, STRICT, behind_proxies=True) as pair:
+        (primary, replica), processes = pair.fleet, pair.suite.node(1).processes
+        switch = f"SET GLOBAL {source_side(primary)}_enabled = "
+        async with writing(pair) as writer:
+            await pair.commits(writer)
+            await pair.operator.run("pause shop --reason test")
+            await break_link(pair)
+            await primary.execute(f"{switch}OFF")
+            await pair.commits(writer)
+            await primary.execute(f"{switch}ON")
+            await pair.until(lambda: waits_for_replica(primary))
+            await pair.suite.caught_up()
+            primary.kill()
+        await pair.operator.run("resume shop")
+        await assert_failover_is_refused(pair)
+
+        discovery, analysis = processes[Service.DISCOVERY].pid, processes[Service.ANALYSIS]
+        await primary.cut_off([discovery, replica.pid])
+        await primary.start()
+        analysis.signal(signal.SIGSTOP)
+        await primary.cut_off([discovery])
+        with contextlib.suppress(AssertionError):
+            await eventually(lambda: is_writable(replica), within=10)
+        analysis.signal(signal.SIGCONT)
+        await primary.network.heal()
+        await pair.until(pair.is_in_sync)
+
+        assert not await writer.lost_ids(replica)
+        if await is_writable(replica):
+            raise NeedlessFailover
