@@ -6,7 +6,6 @@ See `docs/concepts/limits.md#routing-without-a-leader`.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Final, NoReturn
@@ -16,7 +15,7 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc
 
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.rpc.grpc_client import end_if_cancelled
+from services.shared.runtime.rpc.grpc_client import response_or_none
 
 _CALL_S: Final = 1.0
 _PAUSE_S: Final = 0.2
@@ -86,9 +85,5 @@ class QuorumCheck:
 
 
 async def _read_status(channel: grpc.aio.Channel) -> pb.GetStatusResponse | None:
-    with contextlib.suppress(grpc.aio.AioRpcError):
-        group = consensus_pb2_grpc.GroupServiceStub(channel)
-        status: pb.GetStatusResponse = await group.GetStatus(pb.GetStatusRequest(), timeout=_CALL_S)
-        return status
-    end_if_cancelled()
-    return None
+    group = consensus_pb2_grpc.GroupServiceStub(channel)
+    return await response_or_none(group.GetStatus(pb.GetStatusRequest(), timeout=_CALL_S))

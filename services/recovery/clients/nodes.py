@@ -14,7 +14,7 @@ from datetime import datetime
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
-from typing import Final, NoReturn, Protocol, TypeVar
+from typing import Final, NoReturn, Protocol
 from urllib.parse import quote
 
 import grpc
@@ -37,11 +37,9 @@ from services.recovery.ports import RouterPort
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.clock import from_wall, monotonic_s, until_tick_s, utc_now, wall_clock_step
 from services.shared.runtime.rpc.assembly import OpenChannel
-from services.shared.runtime.rpc.grpc_client import end_if_cancelled
+from services.shared.runtime.rpc.grpc_client import response_or_none
 from services.shared.runtime.rpc.timestamps import shifted
 from services.shared.runtime.system import in_thread
-
-T = TypeVar("T")
 
 _CALL_S: Final = 3.0
 _ANSWER_S: Final = 0.8
@@ -324,7 +322,9 @@ class GroupWatch:
 
     async def _read_status(self) -> None:
         consensus = consensus_pb2_grpc.GroupServiceStub(self._channel(self._settings.consensus_endpoint))
-        status = self._status = await _or_none(consensus.GetStatus(consensus_pb2.GetStatusRequest(), timeout=_CALL_S))
+        status = self._status = await response_or_none(
+            consensus.GetStatus(consensus_pb2.GetStatusRequest(), timeout=_CALL_S)
+        )
         if status is not None:
             self._members = [member for member in status.members if member.member_id != status.member.member_id]
             self._may_lead = group.may_lead(self._node.name, status)
@@ -336,7 +336,9 @@ class GroupWatch:
         response = None
         if member.recovery_endpoint:
             peer = node_report_pb2_grpc.NodeReportServiceStub(self._channel(member.recovery_endpoint))
-            response = await _or_none(peer.GetNodeReport(node_report_pb2.GetNodeReportRequest(), timeout=_CALL_S))
+            response = await response_or_none(
+                peer.GetNodeReport(node_report_pb2.GetNodeReportRequest(), timeout=_CALL_S)
+            )
         self._reports[member.name] = None if response is None else response.report
 
     async def _check_node(self) -> None:
@@ -344,8 +346,8 @@ class GroupWatch:
         discovery = discovery_pb2_grpc.DiscoveryServiceStub(self._channel(settings.discovery_endpoint))
         analysis = analysis_pb2_grpc.AnalysisServiceStub(self._channel(settings.analysis_endpoint))
         probes, findings, has_gateway, problems = await asyncio.gather(
-            _or_none(discovery.GetDiscoveryStatus(discovery_pb2.GetDiscoveryStatusRequest(), timeout=_CALL_S)),
-            _or_none(analysis.ListFindings(analysis_pb2.ListFindingsRequest(page_size=1), timeout=_CALL_S)),
+            response_or_none(discovery.GetDiscoveryStatus(discovery_pb2.GetDiscoveryStatusRequest(), timeout=_CALL_S)),
+            response_or_none(analysis.ListFindings(analysis_pb2.ListFindingsRequest(page_size=1), timeout=_CALL_S)),
             self._haproxies.refresh(),
             in_thread(self._file_problems),
         )
@@ -382,14 +384,6 @@ async def _repeat(poll: Callable[[], Awaitable[None]], interval_s: float, is_cal
         await asyncio.sleep(until_tick_s(interval_s))
         if is_calm():
             await asyncio.sleep(until_tick_s(interval_s))
-
-
-async def _or_none(call: Awaitable[T]) -> T | None:
-    try:
-        return await call
-    except grpc.aio.AioRpcError:
-        end_if_cancelled()
-        return None
 
 
 class GatewayClient:

@@ -273,6 +273,15 @@ def end_if_cancelled() -> None:
         raise asyncio.CancelledError
 
 
+async def response_or_none(call: Awaitable[T]) -> T | None:
+    """Return the response of a call, or None if it fails with any status."""
+    try:
+        return await call
+    except grpc.aio.AioRpcError:
+        end_if_cancelled()
+        return None
+
+
 class _ClockStepped(DependencyUnavailable):
     """A stream must be read again from its start, although nothing has failed."""
 
