@@ -18,6 +18,7 @@ class GroupVersion(IntEnum):
     V0_1 = 1
     V0_2 = 2
     V0_3 = 3
+    V0_4 = 4
 
     def require(self, active: int, feature: str) -> None:
         """Raise `UpgradeUnfinished` if the active version is older; `feature` is the subject of its message."""
