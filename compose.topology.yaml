@@ -1,4 +1,4 @@
-# A primary and two replicas for the nodes of compose.yaml to manage: docs/tutorials/staging.md. The accounts are for staging only.
+# A primary and two replicas for the nodes of compose.yaml to manage: docs/how-to/deploy.md. The accounts are for staging only.
 
 x-mysqld: &mysqld
   image: ${MYSQL_IMAGE:-mysql:9.7}

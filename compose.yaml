@@ -1,4 +1,4 @@
-# Three nodes of five services each, HAProxy and the command line, for staging: docs/tutorials/staging.md. There is no TLS,
+# Three nodes of five services each, HAProxy and the command line, for staging: docs/how-to/deploy.md. There is no TLS,
 # and ports are published on loopback only. `.env` lists the variables, and adds the MySQL servers of
 # compose.topology.yaml. compose/primacy.toml has the settings.
 

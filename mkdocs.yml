@@ -30,85 +30,67 @@ markdown_extensions:
 
 nav:
   - Home: index.md
-  - Tutorials:
-      - tutorials/getting-started.md
-      - tutorials/own-servers.md
-      - tutorials/staging.md
-  - How-to:
-      - how-to/operations.md
-      - how-to/troubleshooting.md
-      - Install:
-          - how-to/install.md
-          - how-to/ansible.md
-          - how-to/configure.md
-          - how-to/packages.md
-          - how-to/agent.md
-          - how-to/kubernetes.md
-          - how-to/migrating-from-orchestrator.md
-          - how-to/security.md
-          - how-to/sizing.md
-      - Configure:
-          - how-to/discovery.md
-          - Durability: how-to/durability.md
-          - how-to/two-servers.md
-          - how-to/policies.md
-      - Change servers:
-          - how-to/planned-work.md
-          - how-to/switchover.md
-          - how-to/by-hand.md
-          - how-to/upstreams.md
-          - how-to/gtid.md
-          - how-to/standby.md
-          - how-to/rebuild.md
-          - how-to/verify.md
-          - how-to/changes.md
-          - how-to/binary-logs.md
-          - how-to/export.md
-      - Route applications:
-          - how-to/applications.md
-          - how-to/proxysql.md
-          - Key-value stores: how-to/key-value-stores.md
-          - how-to/hooks.md
-      - Monitor:
-          - how-to/console.md
-          - Observability: how-to/observability.md
-          - how-to/alerts.md
-          - how-to/grpcurl.md
-      - Maintain the nodes:
-          - how-to/upgrade.md
-          - how-to/rotate-passwords.md
-          - how-to/replace-node.md
-          - how-to/backup.md
-          - how-to/remove.md
-          - how-to/consensus.md
-          - how-to/shared-backend.md
-  - Concepts:
-      - concepts/architecture.md
-      - What primacy does: concepts/roles.md
-      - When a replica is ready: concepts/readiness.md
-      - Data drift: concepts/drift.md
-      - Failover without GTIDs: concepts/without-gtids.md
-      - concepts/safety.md
+  - Start:
+      - how-to/try-it.md
+      - how-to/install.md
+      - how-to/deploy.md
+      - how-to/migrating-from-orchestrator.md
+  - Understand:
+      - concepts/failover.md
+      - how-to/durability.md
       - concepts/limits.md
-      - concepts/choice.md
-      - concepts/rewind.md
-      - concepts/hostile-servers.md
-      - concepts/health.md
-      - concepts/analysis.md
-      - concepts/consensus-proof.md
-      - concepts/simulator.md
+      - concepts/supported.md
       - concepts/benchmarks.md
-  - Reference:
+  - Operate:
+      - how-to/applications.md
+      - how-to/clients.md
+      - how-to/planned-work.md
+      - how-to/incidents.md
+      - how-to/repair.md
+      - how-to/policies.md
+      - how-to/agent.md
+      - how-to/standby.md
+      - how-to/binary-logs.md
+      - how-to/monitor.md
+      - how-to/alerts.md
+      - how-to/security.md
+      - how-to/nodes.md
+  - Look up:
       - reference/glossary.md
-      - Commands: reference/commands.md
-      - JSON output: reference/json.md
-      - reference/settings.md
-      - Accounts: reference/accounts.md
-      - gRPC API: reference/api.md
-      - reference/http.md
-      - reference/findings.md
-      - reference/metrics.md
-      - Log events: reference/events.md
-      - reference/orchestrator.md
+      - Interfaces:
+          - Commands: reference/commands.md
+          - JSON output: reference/json.md
+          - reference/settings.md
+          - Accounts: reference/accounts.md
+          - gRPC API: reference/api.md
+          - reference/grpcurl.md
+          - reference/http.md
+          - reference/hooks.md
+          - reference/findings.md
+          - reference/metrics.md
+          - Log events: reference/events.md
+          - reference/console.md
+          - reference/compatibility.md
+      - Exact rules:
+          - reference/safety.md
+          - reference/roles.md
+          - reference/health.md
+          - reference/procedures.md
+          - reference/copies.md
+          - reference/drift.md
+          - reference/purges.md
+          - reference/routing.md
+          - reference/discovery.md
+      - Installations:
+          - reference/packages.md
+          - reference/group.md
+          - reference/agents.md
+          - reference/threats.md
+          - reference/shared-backend.md
+          - reference/mysql-57.md
+          - reference/without-gtids.md
+          - reference/orchestrator.md
+  - Contribute:
+      - contributing/simulator.md
+      - contributing/consensus.md
       - reference/consensus-rules.md
-      - reference/compatibility.md

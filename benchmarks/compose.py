@@ -1,6 +1,6 @@
 """Write outage in the staging set-up on a small host: `CORES=0.5 RUNS=3 python -m benchmarks.compose`, as root.
 
-The containers of docs/tutorials/staging.md run without a limit until the cluster is healthy. From ten seconds before
+The containers of docs/how-to/deploy.md run without a limit until the cluster is healthy. From ten seconds before
 each `kill -9` of the primary, their processes share a quota of `CORES`; the health checks of Docker are not limited. An
 application writes through HAProxy. The outage lasts from its last write on the old primary to its first on another.
 

@@ -1,7 +1,7 @@
 """Bad days of three data centres: `python -m benchmarks.sites`, as root; `FLAVOR=mysql|mariadb` selects one flavour.
 
 Each site has a node, a server with stock replication timers, and an application behind an HAProxy: see
-`docs/concepts/simulator.md`. Under strict durability a further application connects to the primary directly. Policy
+`docs/contributing/simulator.md`. Under strict durability a further application connects to the primary directly. Policy
 allows automatic rebuilds and has no block period, so one cluster goes through all cases.
 
 | metric | meaning |

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Replaces some rows of a replica with those of its primary, without logging that. It only reads on the primary.
-# The account in ~/.my.cnf must be an administrator. See docs/how-to/verify.md.
+# The account in ~/.my.cnf must be an administrator. See docs/how-to/repair.md#verify-the-rows.
 set -euo pipefail
 [ $# = 5 ] || { echo "usage: $0 PRIMARY:PORT REPLICA:PORT DATABASE TABLE CONDITION" >&2; exit 2; }
 primary=(--host="${1%:*}" --port="${1##*:}") replica=(--host="${2%:*}" --port="${2##*:}")

@@ -1,4 +1,4 @@
-"""`python -m tests.staging docker compose`: run the steps of docs/tutorials/staging.md, in order.
+"""`python -m tests.staging docker compose`: run the steps of docs/how-to/deploy.md, in order.
 
 After each, an application on the host writes and reads through HAProxy, and writes with the page's Python client. The
 project has a name and ports of its own, and is removed with its volumes at the end.
@@ -25,9 +25,9 @@ import pymysql
 from sqlalchemy import Engine, exc
 
 from lab.eventually import eventually
-from tests.install.page import REPOSITORY, commands_of
+from tests.install.page import REPOSITORY, commands_of, text_of
 
-_PAGE: Final = "tutorials/staging.md"
+_PAGE: Final = "how-to/deploy.md"
 _WRITE_PORT: Final = 23306
 _READ_PORT: Final = 23307
 _PORT_PREFIX: Final = 240
@@ -76,7 +76,7 @@ class Staging:
             await asyncio.sleep(_PAUSE_S)  # Each attempt starts two programs.
             return [self.run(script)]
 
-        (heading,) = re.findall(rf"^## ({step}\. .+)", _page_text(), re.MULTILINE)
+        (heading,) = re.findall(rf"^### ({step}\. .+)", text_of(_PAGE), re.MULTILINE)
         for command in commands_of(_PAGE, heading):
             self.report(f"$ {command.text}")
             if command.only_checks:
@@ -161,19 +161,15 @@ def _console_page() -> bytes:
         return bytes(response.read())
 
 
-def _page_text() -> str:
-    return (REPOSITORY / "docs" / _PAGE).read_text(encoding="utf-8")
-
-
 def _with_own_ports(text: str) -> str:
     return re.sub(r"\b140(?=\d\d\b)", str(_PORT_PREFIX), text)
 
 
 @contextlib.contextmanager
 def _client_of_page() -> Iterator[Engine]:
-    """Run the Python code of the page, and yield its engine."""
+    """Run the Python code of the reference, and yield its engine."""
     names: dict[str, Any] = {}
-    exec(_with_own_ports(_page_text().partition("```python\n")[2].partition("```")[0]), names)
+    exec(_with_own_ports(text_of("reference/packages.md").partition("```python\n")[2].partition("```")[0]), names)
     with names["follower"]:
         yield names["engine"]
     names["engine"].dispose()

@@ -1,4 +1,4 @@
-# Alerts display the verdict of docs/concepts/health.md: 0 healthy, 1 pending, 2 unknown, 3 warning, 4 critical.
+# Alerts display the verdict of docs/reference/health.md: 0 healthy, 1 pending, 2 unknown, 3 warning, 4 critical.
 # docs/how-to/alerts.md says what to do, and how to set the addresses in the links.
 groups:
   - name: primacy-verdict

@@ -1,5 +1,5 @@
 ---
-# Installs or upgrades primacy: ansible-playbook --inventory INVENTORY site.yml. See docs/how-to/ansible.md.
+# Installs or upgrades primacy: ansible-playbook --inventory INVENTORY site.yml. See docs/how-to/deploy.md#ansible.
 - name: Set up the nodes
   hosts: primacy_nodes
   become: true

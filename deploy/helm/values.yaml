@@ -1,4 +1,4 @@
-# Explained in docs/how-to/kubernetes.md.
+# Explained in docs/how-to/deploy.md#helm.
 
 # Required: the image that `make packages` builds, in your registry.
 image: ""

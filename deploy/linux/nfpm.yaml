@@ -32,7 +32,7 @@ contents:
   - {src: "${STAGE}/completion.zsh", dst: /usr/share/zsh/site-functions/_primacy, expand: true, packager: rpm}
   # Messages name pages as `docs/how-to/….md`, and these link to the others.
   - {src: docs/index.md, dst: /usr/share/doc/primacy/docs/index.md}
-  - {src: docs/tutorials, dst: /usr/share/doc/primacy/docs/tutorials, type: tree}
+  - {src: docs/contributing, dst: /usr/share/doc/primacy/docs/contributing, type: tree}
   - {src: docs/how-to, dst: /usr/share/doc/primacy/docs/how-to, type: tree}
   - {src: docs/concepts, dst: /usr/share/doc/primacy/docs/concepts, type: tree}
   - {src: "docs/pictures/*.svg", dst: /usr/share/doc/primacy/docs/pictures/}

@@ -33,7 +33,7 @@ _PHASES: Final = {
     "repoint": "the other replica follows it",
 }
 _PATHS: Final = {
-    "client": ("write_outage_behind_client_ms", "the application uses [the Python client](../how-to/applications.md)"),
+    "client": ("write_outage_behind_client_ms", "the application uses [the Python client](../how-to/clients.md)"),
     "haproxy": ("write_outage_behind_haproxy_ms", "the application connects through HAProxy"),
     "forwarder": ("write_outage_ms", "the servers are behind TCP forwarders"),
     "leader": ("write_outage_ms", "the leading node dies with the primary"),
@@ -171,7 +171,7 @@ def _outages(lines: Sequence[Line]) -> Iterable[str]:
     )
     yield (
         "- Under strict durability, the outage lasts until a replica has logged in to the new primary.\n"
-        "- A host that vanishes is waited for: the [failure timeout](analysis.md#the-failure-timeout) begins with the"
+        "- A host that vanishes is waited for: the [failure timeout](failover.md#the-failure-timeout) begins with the"
         " first missed probe, up to a second after the fault, or a sixth of a timeout that a policy sets below 6 s.\n"
         "- A killed server closes its connections only after the kernel has freed its memory. These servers have less"
         " than 0.5 GB; for larger ones, see [the agent](#the-agent)."
@@ -220,8 +220,8 @@ def _availability(cells: Sequence[Line]) -> Iterable[str]:
     yield (
         "With slow or hanging DNS, the servers have `skip_name_resolve`, and strict clusters whose DNS hangs replicate"
         " by address, as `primacy preflight` advises. So the table leaves out"
-        " [the longer outage](limits.md#dns-outages) of a strict cluster whose channels have names. A cell fails unless"
-        " all of this holds:"
+        " [the longer outage](supported.md#dns-outages) of a strict cluster whose channels have names."
+        " A cell fails unless all of this holds:"
     )
     yield (
         "- While the primary works, the application gets no error, except that a switchover closes its connections."
@@ -286,7 +286,8 @@ def _environments(cells: Sequence[Line]) -> str:
 def _round_trips(lines: Sequence[Line]) -> Iterable[str]:
     yield "## Round trips"
     yield (
-        "Between distant sites, the outage consists of round trips. [The simulator](simulator.md) counts those that"
+        "Between distant sites, the outage consists of round trips. [The simulator](../contributing/simulator.md)"
+        " counts those that"
         " follow one another, and a test holds them to a budget. Multiply a count by the round-trip time between your"
         " sites to estimate what distance adds. Under strict durability, add about 15: the login of a real replica"
         " takes nearly 20, most of them for queries that it sends one by one."

@@ -1,4 +1,4 @@
-"""Writes the rules of the decision into `docs/concepts/roles.md`, so that the page cannot differ from the code."""
+"""Writes the rules of the decision into `docs/reference/roles.md`, so that the page cannot differ from the code."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, Final
 from services.recovery.core.decision.decision import Row
 from services.recovery.core.rules.rules import TABLES, Rule
 
-ROLES_PAGE: Final = Path(__file__).parents[1] / "concepts" / "roles.md"
+ROLES_PAGE: Final = Path(__file__).with_name("roles.md")
 _GENERATED: Final = re.compile(r"(<!-- From rules.py: `make docs` -->).*?(<!-- End of rules.py -->)", re.DOTALL)
 _EVERYDAY: Final = (
     Row.DEAD_PRIMARY,

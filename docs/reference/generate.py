@@ -33,7 +33,7 @@ def settings_page() -> str:
     lines = [
         "# Settings\n",
         f"This page lists all {len(SETTINGS)} settings of a node.\n",
-        "[Configure a node](../how-to/configure.md) explains the file and the variables.",
+        "[Packages and deployments](packages.md#the-settings-files) explains the file and the variables.",
     ]
     tables: dict[str, dict[str, str]] = {"": {}}
     for kind in KINDS:
@@ -107,8 +107,8 @@ def api_page() -> str:
     """Return the page of the public gRPC services with their methods."""
     lines = [
         "# The gRPC API\n",
-        "Port 14053 of each node serves all public methods, for [grpcurl](../how-to/grpcurl.md) and",
-        "[stubs](../how-to/applications.md). The gateway serves them as JSON over [HTTP](http.md).",
+        "Port 14053 of each node serves all public methods, for [grpcurl](grpcurl.md) and",
+        "[stubs](../how-to/clients.md). The gateway serves them as JSON over [HTTP](http.md).",
         "The messages are described in [protos/](../../protos/primacy).",
         "The last column is the required [role](../how-to/security.md#who-may-call).\n",
     ]

@@ -1,5 +1,5 @@
 #!/bin/bash
-# A rebuild hook that streams a backup of the donor to the server; see docs/how-to/rebuild.md.
+# A rebuild hook that streams a backup of the donor to the server; see docs/how-to/repair.md#rebuild.
 #
 # It needs SSH from the nodes to the database hosts, as a user that may run mariadb, mariadb-backup and systemctl there
 # without a password, and space for a second copy beside the data directory. With --check, it only tests the server.

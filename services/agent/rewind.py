@@ -1,7 +1,7 @@
 """`python -m services.agent.rewind [PORT]`: asks the leader for a rewind before a crashed server starts.
 
 systemd runs it as the `ExecStartPre` of the server. It uses only the agent's files, so the agent need not run. Whatever
-happens, it ends within a limit, and the server starts. See `docs/concepts/rewind.md`.
+happens, it ends within a limit, and the server starts. See `docs/how-to/agent.md#the-rewind`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Follows the clusters that load balancers ask about: their members, and whether their primary may receive writes.
 
 While this node has a leader, the directory decides. Without one, the other nodes may be replacing the primary, so its
-replicas are probed. See `docs/concepts/limits.md#routing-without-a-leader`.
+replicas are probed. See `docs/reference/routing.md#routing-without-a-leader`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Decides from the readings of discovery whether a primary is still followed. Pure.
 
-See `docs/concepts/limits.md#routing-without-a-leader`.
+See `docs/reference/routing.md#routing-without-a-leader`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Tells a pending election from a partition, by asking the other voters whether they have lost the leader too.
 
-See `docs/concepts/limits.md#routing-without-a-leader`.
+See `docs/reference/routing.md#routing-without-a-leader`.
 """
 
 from __future__ import annotations

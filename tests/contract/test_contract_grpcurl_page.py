@@ -1,4 +1,4 @@
-"""Runs the commands of docs/how-to/grpcurl.md with the real grpcurl, on a node with TLS and on real servers.
+"""Runs the commands of docs/reference/grpcurl.md with the real grpcurl, on a node with TLS and on real servers.
 
 A `json` or `text` block is an excerpt of the output of the `sh` block before it. An example UUID in an excerpt stands
 for the one in the real output from there on.
@@ -73,7 +73,7 @@ class Terminal:
 
 async def test_every_example_works_as_shown(tmp_path: Path) -> None:
     (certificates, *_), (token, *_), (function, *_), *examples = _EXAMPLE.findall(
-        (ROOT / "docs/how-to/grpcurl.md").read_text()
+        (ROOT / "docs/reference/grpcurl.md").read_text()
     )
     terminal = Terminal(tmp_path, await asyncio.to_thread(find_grpcurl))
     await terminal.check(certificates)

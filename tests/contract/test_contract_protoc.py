@@ -1,4 +1,4 @@
-"""Generates stubs with plain protoc, by the commands of docs/how-to/applications.md, and compiles a program on them."""
+"""Generates stubs with plain protoc, by the commands of docs/how-to/clients.md, and compiles a program on them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.timeout(900)
 
 
 def documented_commands(language: str) -> str:
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/how-to/applications.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/how-to/clients.md").read_text(), re.DOTALL)
     (commands,) = (str(block) for block in blocks if f"stubs/{language}" in block)
     return commands
 

@@ -178,7 +178,7 @@ def test_each_proto_has_the_go_package_of_its_folder() -> None:
 def test_the_package_has_the_examples_to_which_its_pages_link() -> None:
     contents = yaml.safe_load((ROOT / "deploy/linux/nfpm.yaml").read_text(encoding="utf-8"))["contents"]
     packaged = [entry["src"] for entry in contents if entry["dst"] == f"/usr/share/doc/primacy/{entry.get('src')}"]
-    pages = "".join((ROOT / page).read_text(encoding="utf-8") for page in tracked("docs/how-to/*.md"))
+    pages = "".join((ROOT / page).read_text(encoding="utf-8") for page in tracked("docs/*/*.md"))
     linked = set(re.findall(r"\]\(\.\./\.\./((?:examples|compose)/[^)]+\.\w+)\)", pages))
     assert "examples/ansible/patch.yml" in linked
     assert [file for file in linked if not file.startswith(tuple(packaged))] == []

@@ -17,7 +17,7 @@ _STARTS_RECOVERY: Final = "primacy.recovery.v1.RecoveryService/Start"
 
 
 class Violation(enum.StrEnum):
-    """The kinds that `docs/concepts/simulator.md` explains."""
+    """The kinds that `docs/contributing/simulator.md` explains."""
 
     FALSE_NO_LOSS = enum.auto()
     LOSS_ABOVE_BOUND = enum.auto()

@@ -1,7 +1,7 @@
 """`python -m tests.install FIRST.deb SECOND.deb`: three MySQL servers, from the installation to the removal.
 
 Each database host gets a node and an agent from the first package, by the commands of docs/how-to/install.md. After a
-power cut and a reboot, they are upgraded to the second package by those of upgrade.md, with a failover halfway.
+power cut and a reboot, they are upgraded to the second package by those of nodes.md, with a failover halfway.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.install.machine import Machine, until_success
 LAYOUT: Final = Layout("three", Flavor.MYSQL, ("db1", "db2", "db3"))
 _SERVICE_PIDS: Final = "systemctl show --value --property MainPID 'primacy@*.service' primacy-agent.service"
 
-# What docs/how-to/packages.md promises. /srv/open is writable for every user outside the sandbox.
+# What docs/reference/hooks.md promises. /srv/open is writable for every user outside the sandbox.
 _HOOK: Final = """\
 #!/bin/sh -ex
 [ "$(id -un)" = primacy ]
@@ -85,13 +85,13 @@ async def _upgrade(installation: Installation, package: Path) -> None:
         await old_primary.machine.run("systemctl kill --signal KILL mysql; systemctl stop mysql")
         await installation.require_all_writes()
 
-    await asyncio.gather(installation.follow(installation.commands_of("how-to/upgrade.md", "Nodes")), fail_over())
+    await asyncio.gather(installation.follow(installation.commands_of("how-to/nodes.md", "Nodes")), fail_over())
     for machine, pids in old_pids.items():
         assert len(await _service_pids(machine) - pids) == 6, f"not all services of {machine} were restarted"
     await old_primary.machine.run("systemctl start mysql")
     await installation.enter(second, "primacy acknowledge --cluster shop --reason test")
     await installation.healthy(second)
-    await installation.follow(installation.commands_of("how-to/upgrade.md", "Agents and routers"))
+    await installation.follow(installation.commands_of("how-to/nodes.md", "Agents and routers"))
     for machine in installation.systems.values():
         await machine.run('[ "$(dpkg-query -Wf \'${Version}\' primacy)" = "$(dpkg-deb -f primacy.deb Version)" ]')
     await installation.require_all_writes()
@@ -108,7 +108,7 @@ async def _switch_over_with_hook(installation: Installation) -> None:
         await machine.run("chmod 755 /usr/local/bin/hook; install -d -m 777 /srv/open")
         with (machine.root / "etc/primacy/primacy.toml").open("a") as file:
             file.write(_HOOK_SETTING)
-    await installation.follow(installation.commands_of("how-to/packages.md"))
+    await installation.follow(installation.commands_of("reference/hooks.md"))
     await installation.healthy(machines[-1])
     await installation.enter(machines[-1], "primacy switchover shop --choose")
     primary = await installation.require_all_writes()

@@ -1,4 +1,4 @@
-"""`python -m tests.install.helm`: follow docs/how-to/kubernetes.md on three hosts with kubelets. Needs root and Docker.
+"""`python -m tests.install.helm`: follow docs/how-to/deploy.md on three hosts with kubelets. Needs root and Docker.
 
 The MySQL servers are outside the cluster. An application writes through the Service of the primary all the time.
 """
@@ -32,8 +32,8 @@ from tests.install.helm_servers import start_servers
 from tests.install.kubernetes import PAUSE_IMAGE, WITHIN_S, ZONE, Cluster
 from tests.install.page import REPOSITORY, commands_of
 
-_PAGE: Final = "how-to/kubernetes.md"
-_IMAGE: Final = "registry.example.org/primacy:0.2.0"
+_PAGE: Final = "how-to/deploy.md"
+_IMAGE: Final = "registry.example.org/primacy:VERSION"
 _ROUTER_IMAGE: Final = "registry.example.org/haproxy:debian"
 _UNEVEN_HOSTS: Final = {"a1": ("a", 64), "a2": ("a", 64), "a3": ("a", 64), "b1": ("b", 1), "c1": ("c", 1)}
 """Name -> zone and GiB of memory. The scheduler prefers large hosts, and those are all in one zone."""
@@ -230,7 +230,7 @@ async def _check(cluster: Cluster, network: Network, cleanup: contextlib.AsyncEx
     await cluster.wait(f"kubectl wait --for condition=Ready node {' '.join(SITES)}")
     release.report("three kubelets are ready")
 
-    await release.follow("Install")
+    await release.follow("Install the chart")
     await release.follow("A Service that follows the primary")
     address = await release.service_address("primacy-shop-primary")
     applications.callback(Application(hosts[0], address, credentials.app, release.ledger).close)

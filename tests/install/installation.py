@@ -1,4 +1,4 @@
-"""Debian systems with stock servers, on which a test does what docs/how-to/install.md and remove.md tell a reader.
+"""Debian systems with stock servers, on which a test does what docs/how-to/install.md and nodes.md tell a reader.
 
 The reader types each command at a terminal, fills in the tokens, and answers each question with yes.
 """
@@ -174,9 +174,9 @@ class Installation:
         return {"writes lost in a power cut": 0, "seconds without writes": f"{pause_s:.1f}"}
 
     async def remove(self) -> None:
-        """Follow remove.md. The primary must then restart writable, and commit without a replica."""
+        """Remove primacy. The primary must then restart writable, and commit without a replica."""
         primary = await self.primary()
-        await self.follow(self.commands_of("how-to/remove.md"))
+        await self.follow(self.commands_of("how-to/nodes.md", "Remove primacy"))
         primary.option_file.write_text(primary.option_file.read_text().replace("read_only = ON\n", ""))
         for machine in self.nodes:
             assert not await machine.run("systemctl list-units --no-legend --state active 'primacy*'")

@@ -24,16 +24,28 @@ class Command:
     only_checks: bool
 
 
+def text_of(page: str, section: str = "") -> str:
+    """Return the text of a page, or of one section with its subsections.
+
+    Args:
+        page: Such as `how-to/install.md`.
+        section: A heading of the second or third level; empty = the whole page.
+    """
+    text = (REPOSITORY / "docs" / page).read_text(encoding="utf-8")
+    if not section:
+        return text
+    _, level, rest = re.split(rf"^(###?) {re.escape(section)}\n", text, flags=re.MULTILINE)
+    return re.split(rf"^#{{2,{len(level)}}} ", rest, flags=re.MULTILINE)[0]
+
+
 def commands_of(page: str, section: str = "") -> list[Command]:
     """Return the marked commands of a page: block by block, and within a block host by host.
 
     Args:
         page: Such as `how-to/install.md`.
-        section: A heading of the second level; empty = the whole page.
+        section: As for `text_of`.
     """
-    text = (REPOSITORY / "docs" / page).read_text(encoding="utf-8")
-    if section:
-        text = text.partition(f"\n## {section}\n")[2].partition("\n## ")[0]
+    text = text_of(page, section)
     commands = [
         Command(host, line, verb == "check")
         for verb, hosts, block in _BLOCK.findall(text)

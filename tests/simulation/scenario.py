@@ -27,7 +27,7 @@ _INCIDENTS_PER_MONTH: Final = 3
 _RECOMMENDED: Final = "--durability strict"
 """The policy of `docs/how-to/install.md`."""
 _PAIRS: Final = 0.15
-"""The share of the months that have the installation of `docs/how-to/two-servers.md`."""
+"""The share of the months that have the installation of `docs/how-to/durability.md`."""
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
 _THREE_NODES: Final = 0.1
 """The share of the rounds that have three nodes without needing them."""

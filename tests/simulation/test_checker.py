@@ -26,18 +26,18 @@ from tests.simulation.summary import Summary
 
 pytestmark = pytest.mark.quick
 
-_CONCEPTS = Path(__file__).parents[2] / "docs" / "concepts"
+_DOCS = Path(__file__).parents[2] / "docs"
 _UUID = "291cd90b-bf9e-5503-a328-fb57edfda405"
 
 
 def test_the_excuses_are_exactly_the_headings_of_the_limits() -> None:
-    headings = re.findall(r"^### (.+)", (_CONCEPTS / "limits.md").read_text(), re.MULTILINE)
+    headings = re.findall(r"^### (.+)", (_DOCS / "concepts/limits.md").read_text(), re.MULTILINE)
 
     assert {heading.lower().replace(" ", "-") for heading in headings} == {limit.anchor for limit in Limit}
 
 
 def test_each_violation_family_and_limit_is_documented() -> None:
-    page = (_CONCEPTS / "simulator.md").read_text()
+    page = (_DOCS / "contributing/simulator.md").read_text()
 
     assert [
         entry for entry in (*Violation, *Family, *Obstacle, *Shortfall) if f"`{entry.name.lower()}`" not in page

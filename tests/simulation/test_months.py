@@ -26,7 +26,7 @@ def month(flavor: Flavor = Flavor.MYSQL) -> Scenario:
 @pytest.mark.quick
 def test_half_of_the_seeds_have_the_recommended_policy_and_at_most_two_faults_at_a_time() -> None:
     guides = Path(__file__).parents[2] / "docs/how-to"
-    pages = (guides / "install.md").read_text() + (guides / "two-servers.md").read_text()
+    pages = (guides / "install.md").read_text() + (guides / "durability.md").read_text()
 
     months = [scenario for scenario in map(draw, range(100)) if scenario.day is Day.ORDINARY]
 

@@ -1,4 +1,4 @@
-"""The record and the tables of `docs/concepts/roles.md`: scripted rounds, each with rows that it must reach."""
+"""The record and the tables of `docs/reference/roles.md`: scripted rounds, each with rows that it must reach."""
 
 from __future__ import annotations
 

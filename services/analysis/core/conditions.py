@@ -1,4 +1,4 @@
-"""The conditions of a cluster that follow from the readings of its servers; see docs/concepts/health.md. Pure.
+"""The conditions of a cluster that follow from the readings of its servers; see docs/reference/health.md. Pure.
 
 A condition is false if a finding contradicts it, and true only if its proof has no gap. Otherwise it is unknown, so a
 situation that no check describes is never healthy.

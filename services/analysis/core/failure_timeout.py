@@ -1,6 +1,6 @@
 """Decides how long a server that misses its probes is waited for, and when its replicas test their connections. Pure.
 
-See `docs/concepts/analysis.md#the-failure-timeout`.
+See `docs/concepts/failover.md#the-failure-timeout`.
 """
 
 from __future__ import annotations

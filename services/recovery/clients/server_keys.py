@@ -1,6 +1,6 @@
 """Pins the key of each server at the first login, so that a later server at its address does not get the password.
 
-Recovery connects only to servers that discovery has admitted, see `docs/concepts/hostile-servers.md`. A
+Recovery connects only to servers that discovery has admitted, see `docs/reference/threats.md`. A
 pin applies on this node at once, and on all nodes when it is in the registry: no login waits for consensus.
 """
 

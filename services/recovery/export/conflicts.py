@@ -30,7 +30,7 @@ _SCHEMA: Final = """
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """Why a change is not replayed; docs/how-to/export.md lists the kinds."""
+    """Why a change is not replayed; docs/reference/copies.md lists the kinds."""
 
     kind: str
     reason: str

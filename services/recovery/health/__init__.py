@@ -1,4 +1,4 @@
-"""The verdict on health; `docs/concepts/health.md` explains it.
+"""The verdict on health; `docs/reference/health.md` explains it.
 
 Only `monitor.py` and `budget.py` read a clock. The other modules get all inputs as arguments.
 """

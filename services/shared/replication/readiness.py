@@ -1,6 +1,6 @@
 """The readiness of a replica: whether it could serve applications in place of its primary. Pure.
 
-Health, findings, preflights, the choice, the switchover and the routers read it. See `docs/concepts/readiness.md`.
+Health, findings, preflights, the choice, the switchover and the routers read it. See `docs/reference/health.md`.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class Effect(NamedTuple):
 _COPY: Final = (
     "copy the account {subject} to {server} (SHOW CREATE USER, SHOW GRANTS); on a replica, with sql_log_bin = 0"
 )
-_UNLOGGED: Final = " without logging it (see docs/how-to/verify.md#repair-the-schema)"
+_UNLOGGED: Final = " without logging it (see docs/how-to/repair.md#repair-the-schema)"
 _RENEW: Final = "renew the TLS certificate of {server}, and reload it (ALTER INSTANCE RELOAD TLS; MariaDB: FLUSH SSL)"
 EFFECTS: Final[Mapping[FailedCheck | Lack, Effect]] = {
     FailedCheck.UNREACHABLE: Effect(Grade.UNFIT, hides_age=True),

@@ -1,4 +1,4 @@
-"""Upstreams: channels from servers outside a cluster, such as imports. See `docs/how-to/upstreams.md`. Pure.
+"""Upstreams: channels from servers outside a cluster, such as imports. See `docs/how-to/standby.md`. Pure.
 
 Every reading separates them from the other channels of its server. A primary that imports is therefore a server without
 a source for all rules, and the server from which it imports is neither probed nor changed.

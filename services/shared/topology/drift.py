@@ -1,6 +1,6 @@
 """Data drift: a member may have other rows than its GTIDs imply. Recovery records it; all others read it.
 
-Readers ask `handling_of`, and name no cause. See `docs/concepts/drift.md`.
+Readers ask `handling_of`, and name no cause. See `docs/reference/drift.md`.
 """
 
 from __future__ import annotations

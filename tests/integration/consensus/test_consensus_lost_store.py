@@ -52,7 +52,7 @@ def flip_a_bit(member: MemberProcess) -> None:
 
 
 async def replace_member(group: Group, member: MemberProcess, member_id: int) -> None:
-    """Follow "A lost store" in docs/how-to/consensus.md, and wait until the node votes under a new id."""
+    """Follow "A lost store" in docs/reference/group.md, and wait until the node votes under a new id."""
     other = group.others(member)[0]
     removal = pb.RemoveMemberRequest(request_id=new_id(), member_id=member.member_id)
     await eventually(lambda: other.group.RemoveMember(removal, timeout=10), within=40, retry_on=grpc.aio.AioRpcError)

@@ -1,4 +1,4 @@
-"""The trial of docs/tutorials/own-servers.md, with the commands of that page."""
+"""The trial of docs/how-to/try-it.md, with the commands of that page."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from lab.nodes.suite import free_base_port
 from lab.ports import ports_in_a_row
 from services.shared.mysql.privileges import Task
 
-_PAGE = Path(__file__).parents[3] / "docs/tutorials/own-servers.md"
+_PAGE = Path(__file__).parents[3] / "docs/how-to/try-it.md"
 
 
 @contextlib.asynccontextmanager

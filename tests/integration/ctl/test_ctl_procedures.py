@@ -31,17 +31,17 @@ from lab.ports import ports_in_a_row
 from services.ctl.failure import Exit
 from services.ctl.views.haproxy import SCRIPT, script
 from services.shared.runtime.config.nodes import Service
+from tests.install.page import text_of
 from tests.support.hosts import Host, Hosts, hosts_in
 from tests.support.thief import Thief
 
 pytestmark = pytest.mark.timeout(900)
 
-PAGES: Final = Path(__file__).parents[3] / "docs/how-to"
 WITHIN_S: Final = 120
 
 
-def blocks(page: str) -> list[str]:
-    return re.findall(r"^```(?:sh|sql)\n(.*?)^```", (PAGES / page).read_text(encoding="utf-8"), re.M | re.S)
+def blocks(section: str, page: str = "how-to/nodes.md") -> list[str]:
+    return re.findall(r"^```(?:sh|sql)\n(.*?)^```", text_of(page, section), re.M | re.S)
 
 
 @dataclass
@@ -180,13 +180,13 @@ async def installed(fleet: Fleet, hosts: Hosts, *names: str) -> AsyncIterator[tu
 
 
 async def upgrade(operator: Operator) -> None:
-    commands, _of_routers = blocks("upgrade.md")
+    commands, _of_routers = blocks("Upgrade")
     for node in operator.nodes:
         await operator.shell(node, commands)
 
 
 async def rotate_passwords(operator: Operator, flavor: Flavor) -> None:
-    add_mysql, add_mariadb, files, remove_mysql, remove_mariadb, check = blocks("rotate-passwords.md")
+    add_mysql, add_mariadb, files, remove_mysql, remove_mariadb, check = blocks("Rotate the passwords")
     old = operator.fleet.credentials
     operator.values = {"10.%": "%", "'OLD'": f"'{old.management.password}'", "OLD_READER": old.reader.password}
     await operator.sql(add_mysql if flavor is Flavor.MYSQL else add_mariadb)
@@ -197,7 +197,7 @@ async def rotate_passwords(operator: Operator, flavor: Flavor) -> None:
 
 
 async def replace_node(operator: Operator, hosts: Hosts) -> None:
-    invite, join, *_ = blocks("replace-node.md")
+    invite, join = blocks("Replace a node")
     lost = operator.nodes.pop(1)
     lost.kill()
     (token,) = re.findall(r"primacy_join_[\w-]+", await operator.eventually(operator.nodes[0], invite))
@@ -217,7 +217,7 @@ async def switch_over(operator: Operator, successor: LabInstance) -> Any:
 @pytest.mark.mysql
 async def test_nodes_are_maintained_and_all_are_lost_after_a_switchover(lab: Lab, hosts: Hosts, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
-    back_up, _, unpack, recover, check = blocks("backup.md")
+    back_up, _, unpack, recover, check = blocks("Back up") + blocks("Restore")
     async with installed(fleet, hosts, "db-a", "db-b", "db-c") as (operator, application):
         first, archive = operator.nodes[0], {"/backup": str(tmp_path), "/root": str(tmp_path)}
         (tmp_path / "passphrase").write_text("correct horse battery staple\n")
@@ -254,7 +254,7 @@ async def test_nodes_are_maintained_and_all_are_lost_after_a_switchover(lab: Lab
 @pytest.mark.mariadb
 async def test_remaining_node_continues_with_a_living_and_with_a_dead_primary(lab: Lab, hosts: Hosts) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB)
-    _, inspect, _, recover, check = blocks("backup.md")
+    inspect, _, recover, check = blocks("Restore")
     async with installed(fleet, hosts, "db-a") as (operator, application):
         (node,) = operator.nodes
         async with application.undisturbed(fleet["p"]):
@@ -280,7 +280,8 @@ async def test_remaining_node_continues_with_a_living_and_with_a_dead_primary(la
 async def test_copy_of_a_removed_node_opens_no_port(lab: Lab, hosts: Hosts, tmp_path: Path) -> None:
     """The first node is stolen: it has the key of the root, and has admitted the other nodes and HAProxy."""
     fleet = await lab.deploy("p -> r1")
-    invite, _, remove, review = blocks("replace-node.md")
+    invite, _ = blocks("Replace a node")
+    remove, review = blocks("If the disk is in other hands", "reference/threats.md")
     async with installed(fleet, hosts, "db-b", "db-a", "db-c") as (operator, application):
         stolen = operator.nodes.pop(0)
         node = operator.nodes[0]

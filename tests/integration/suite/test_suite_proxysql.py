@@ -22,11 +22,12 @@ from lab.nodes.suite import Suite
 from lab.pooled_application import through_proxy
 from lab.proxy import TcpProxy
 from services.shared.replication.data_age import DEFAULT_MAX_LAG
+from tests.install.page import text_of
 from tests.support.proxysql import PASSWORD, PROGRAM, READER, WRITER, LabProxysql, lab_proxysql
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
 
-_PAGE = (Path(__file__).parents[3] / "docs/how-to/proxysql.md").read_text()
+_PAGE = text_of("how-to/applications.md", "ProxySQL")
 
 
 def _blocks(language: str) -> list[str]:

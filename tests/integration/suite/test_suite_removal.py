@@ -11,10 +11,11 @@ import pytest
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, suite_of
+from tests.install.page import text_of
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 
-_PAGE = (Path(__file__).parents[3] / "docs/how-to/remove.md").read_text()
+_PAGE = text_of("how-to/nodes.md", "Remove primacy")
 _STRICT = "policy set shop --durability strict --reason test"
 
 

@@ -1,4 +1,4 @@
-"""The invariants of `docs/concepts/safety.md` on bad days: real servers, and a suite of one node."""
+"""The invariants of `docs/reference/safety.md` on bad days: real servers, and a suite of one node."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The judge of a round. It holds primacy to the operator's orders and to the truth of the model.
 
 From primacy it takes only events: which operation reaches a server, and what is written to the replicated log. No
-verdict, proof or message of primacy excuses anything. `docs/concepts/simulator.md` lists the violations.
+verdict, proof or message of primacy excuses anything. `docs/contributing/simulator.md` lists the violations.
 
     orders      what the operator has ordered             limits      the closed table of excuses
     truth       what all checks share                     tally       violations and counts

@@ -78,5 +78,5 @@ def test_package_contains_the_pages_that_messages_name() -> None:
             assert entry["dst"].startswith(f"/usr/share/doc/primacy/{source.partition('*')[0]}")
             installed |= set(ROOT.glob(f"{source}/*" if entry.get("type") == "tree" else source))
     named = {ROOT / page for page, _ in pages_named_in("services", "deploy/systemd")}
-    assert ROOT / "docs/how-to/rebuild.md" in named
+    assert ROOT / "docs/how-to/repair.md" in named
     assert named - installed == set()

@@ -5,7 +5,7 @@ Applications, load balancers and key-value stores remember its epochs and log in
 not known here, so both continue from the clock, which exceeds them even if an older copy is restored later. This
 assumes that a group averages less than one entry per millisecond, and a cluster less than one epoch per second.
 
-See `docs/how-to/backup.md#what-a-restore-changes`.
+See `docs/reference/group.md#what-a-restore-changes`.
 """
 
 from __future__ import annotations

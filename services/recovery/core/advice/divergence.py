@@ -30,7 +30,7 @@ from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
-_HOW_TO_REPAIR = "see docs/how-to/verify.md#repair-rows"
+_HOW_TO_REPAIR = "see docs/how-to/repair.md#repair-rows"
 
 
 def advise_errant_transactions(problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:

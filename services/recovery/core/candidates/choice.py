@@ -1,6 +1,7 @@
 """Chooses the replica whose promotion has the best outcome, and explains the choice. Pure.
 
-`_Cost` defines the order of the candidates. `outcome.py` explains outcomes and donors. See `docs/concepts/choice.md`.
+`_Cost` defines the order of the candidates. `outcome.py` explains outcomes and donors.
+See `docs/reference/safety.md#the-choice-of-a-replica`.
 """
 
 from __future__ import annotations

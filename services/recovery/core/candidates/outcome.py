@@ -1,7 +1,7 @@
 """Predicts the outcome of promoting a replica: its data, the replicas that follow it, and whether it can commit. Pure.
 
 A failover, a switchover and a dry run all use `predict_outcome`. The same rules decide which replicas send semi-sync
-acknowledgements. See `docs/concepts/choice.md`.
+acknowledgements. See `docs/reference/safety.md#the-choice-of-a-replica`.
 
 Replicas are compared by the transactions that they have *received*: as GTID sets, or by file and offset if they do not
 use GTID auto-positioning. A *donor* is a replica from which the candidate fetches missing transactions before its

@@ -4,7 +4,7 @@
 
 Under strict durability, commits wait for a re-pointed replica, so the re-points run beside the publication.
 
-The guards (`docs/concepts/safety.md`) are checked with new readings right before the promotion. The procedure only
+The guards (`docs/reference/safety.md`) are checked with new readings right before the promotion. The procedure only
 removes the causes for which they would refuse. If a candidate fails or a guard refuses, the procedure starts a new
 round from the top, with what it has learned. Any failure before the promotion is rolled back.
 

@@ -211,7 +211,7 @@ def plan_rebuild(situation: Situation) -> Plan:
             return refuse_plan(situation, (), PlanRefusal.NOT_SUPPORTED, f"{server.key} cannot be copied: {obstacle}")
         agents_hint = " or agents that allow copies" if may_use_agents(server, situation.policy) else ""
         reason = (
-            f"the copy to {server.key} needs a `rebuild` hook{agents_hint}, see docs/how-to/rebuild.md; or restore"
+            f"the copy to {server.key} needs a `rebuild` hook{agents_hint}, see docs/how-to/repair.md; or restore"
             f" it from a backup after an export of its errant transactions, and then rejoin it"
         )
         return refuse_plan(situation, (), PlanRefusal.NOT_SUPPORTED, reason)

@@ -1,7 +1,7 @@
 """The conditions of the recovery rules in `rules.py`: predicates about one server of a cluster. Pure.
 
 Each docstring states when its condition is true. `cluster/drift.py` explains data drift, `cluster/cluster.py` explains
-standbys, and `docs/concepts/roles.md` explains roles such as `claimed` and `rival`.
+standbys, and `docs/reference/roles.md` explains roles such as `claimed` and `rival`.
 
 A condition that asserts `member.reading` may be used only in a rule whose states imply that the member responds. A
 parameter named `primary` means that the condition is only for rules about the primary.

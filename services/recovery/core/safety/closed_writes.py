@@ -1,7 +1,7 @@
 """Enforces a write freeze: the primary stays read-only until an operator ends the freeze. Pure.
 
 Failovers and other recoveries run as usual, but omit the statements that would make a server writable. See
-`docs/concepts/safety.md#closed-writes`.
+`docs/reference/safety.md#closed-writes`.
 
 The record calls a write freeze a `Closure`. Example:
 

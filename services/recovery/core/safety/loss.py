@@ -10,7 +10,7 @@ that contains every acknowledged commit of the old primary. There are three proo
 - Semi-sync: every commit waited for a replica, and enough replicas were read (the same function).
 - Binary log: the agent on the host read the binary log after mysqld had ended (`_bound_by_binary_log`).
 
-`docs/concepts/safety.md#the-stated-loss` lists their assumptions. In the examples, db1 is the old primary, and db2 and
+`docs/reference/safety.md#the-stated-loss` lists their assumptions. In the examples, db1 is the old primary, and db2 and
 db3 are its replicas.
 """
 

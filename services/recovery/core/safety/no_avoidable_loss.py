@@ -2,7 +2,7 @@
 
 This covers executed transactions, and those that are only in a relay log. The one exception is a loss that the policy
 allows and the recovery reports. Even then, the new primary must first fetch what another replica has executed and can
-send, whether or not that replica's SQL thread runs. See `docs/concepts/safety.md#no-avoidable-loss`.
+send, whether or not that replica's SQL thread runs. See `docs/reference/safety.md#no-avoidable-loss`.
 
 To *abandon* a transaction is to make a server writable that lacks it. A *holder* is a server that has such a
 transaction. In the examples, db1 is the old primary, and db2 and db3 are its replicas.

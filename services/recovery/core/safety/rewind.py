@@ -1,4 +1,4 @@
-"""Decides when transactions may be cut from the binary log of a former primary. Pure. See `docs/concepts/rewind.md`.
+"""Decides when transactions may be cut from the binary log of a former primary. Pure. See `docs/how-to/agent.md`.
 
 The *tail* is the end of that log, with commits that no client saw succeed. A *rewind* cuts the tail before mysqld
 starts, so that crash recovery rolls those commits back. Example:

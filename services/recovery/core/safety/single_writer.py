@@ -1,6 +1,6 @@
 """Single writer: no operation enables writes on a server while another member of its cluster may accept writes. Pure.
 
-`find_possible_writers` is the only place that decides this. See `docs/concepts/safety.md#single-writer`.
+`find_possible_writers` is the only place that decides this. See `docs/reference/safety.md#single-writer`.
 
 Example:
 1. The primary db1 stops responding, and the attempt to fence it times out. db1 may still be writable.

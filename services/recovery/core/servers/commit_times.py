@@ -7,7 +7,7 @@ binary logs. So the last transactions in the replica's own log can be found in t
     source   ... t5 t6 t7 t8 t9      the replica continues at t8
 
 A wrong position would skip or repeat changes without an error, so any doubt causes a refusal. A matched replica is
-marked as having data drift until its rows have been compared. See `docs/concepts/without-gtids.md`.
+marked as having data drift until its rows have been compared. See `docs/reference/without-gtids.md`.
 """
 
 from __future__ import annotations

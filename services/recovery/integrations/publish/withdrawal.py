@@ -1,7 +1,7 @@
 """Withdraws a primary from the key-value stores of this node's site while the site may be cut off.
 
 The gateway of this node decides, by the rule that it uses for HAProxy: see
-`docs/concepts/limits.md#routing-without-a-leader`. It is asked only while this node has no leader, and afterwards until
+`docs/reference/routing.md`. It is asked only while this node has no leader, and afterwards until
 it has confirmed every primary again.
 """
 

@@ -1,4 +1,4 @@
-"""Signs the certificates of nodes and users; see "Joining" in docs/how-to/security.md.
+"""Signs the certificates of nodes and users; see "Joining" in docs/reference/threats.md.
 
 The first node of a group creates the root. Every further node creates its own signing key, and gets an intermediate
 certificate for it from the node that admits it. So any node can admit others and renew its own certificate, and no

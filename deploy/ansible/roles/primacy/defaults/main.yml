@@ -1,5 +1,5 @@
 ---
-# docs/how-to/ansible.md explains each variable. These have no default: primacy_component, primacy_package,
+# docs/reference/packages.md explains each variable. These have no default: primacy_component, primacy_package,
 # primacy_site, primacy_seeds.
 primacy_nodes: "{{ groups['primacy_nodes'] }}"
 primacy_cluster: ""

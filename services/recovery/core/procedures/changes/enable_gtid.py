@@ -1,4 +1,4 @@
-"""Plans how a whole cluster changes to GTIDs while applications write. See `docs/how-to/gtid.md`. Pure.
+"""Plans how a whole cluster changes to GTIDs while applications write. See `docs/how-to/planned-work.md`. Pure.
 
 On MySQL it is the procedure "Enabling GTID Transactions Online" of the manual, in which every member completes a stage
 before any begins the next. MariaDB always logs GTIDs, so only its channels change.

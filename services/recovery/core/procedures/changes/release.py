@@ -107,7 +107,7 @@ def describe_remaining_settings(server: Instance, *, stays_read_only: bool, is_u
     """Yield messages about the settings that a server keeps. `server` was read before any setting was undone."""
     key, dialect = server.key, dialect_of(server)
     if not server.reading.last_check_valid:
-        yield f"{key} was not read, and may keep settings of primacy: see docs/how-to/remove.md before you use it again"
+        yield f"{key} was not read, and may keep settings of primacy: see docs/how-to/nodes.md before you use it again"
         return
     starts_read_only = any(_get_persisted_options(server).get(name) == "ON" for name in _READ_ONLY_VARIABLES)
     if statements := "; ".join(render_sql(undo_settings_operations(server, stays_read_only=stays_read_only), dialect)):

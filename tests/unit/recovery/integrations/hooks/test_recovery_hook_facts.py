@@ -260,7 +260,7 @@ def test_two_hooks_of_one_point_need_two_names() -> None:
 
 
 def test_documentation_names_every_variable_and_every_placeholder() -> None:
-    text = (Path(__file__).parents[5] / "docs/how-to/hooks.md").read_text(encoding="utf-8")
+    text = (Path(__file__).parents[5] / "docs/reference/hooks.md").read_text(encoding="utf-8")
     call = HookCall(hook(HookPoint.POST_FAILOVER, "page"), AFTER, "key-1")
     words = {*variables_of(call, 9, {}, {}), *PLACEHOLDERS, *(point.value for point in HookPoint)}
 
