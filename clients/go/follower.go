@@ -134,7 +134,8 @@ func (f *follower) watch(ctx context.Context, node string) error {
 	if f.config.TLS != nil {
 		transport = credentials.NewTLS(f.config.TLS)
 	}
-	channel, err := grpc.NewClient(node, grpc.WithTransportCredentials(transport))
+	// HTTPS_PROXY is meant for the internet. Nodes are reached directly, like the databases.
+	channel, err := grpc.NewClient(node, grpc.WithTransportCredentials(transport), grpc.WithNoProxy())
 	if err != nil {
 		return err
 	}

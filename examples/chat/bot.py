@@ -16,7 +16,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.error import HTTPError
 from urllib.parse import parse_qsl
-from urllib.request import Request, urlopen
+from urllib.request import ProxyHandler, Request, build_opener
 
 GATEWAY, PORT = sys.argv[1:]
 SECRET = os.environ["SLACK_SIGNING_SECRET"].encode()
@@ -28,7 +28,8 @@ def call(method: str, **request: str) -> Any:
     if token := os.environ.get("PRIMACY_TOKEN"):
         headers["Authorization"] = f"Bearer {token}"
     post = Request(f"{GATEWAY}/primacy.{method}", json.dumps(request).encode(), headers)  # noqa: S310
-    with urlopen(post, timeout=2.5) as response:  # noqa: S310  # Slack waits for 3 s.
+    without_proxy = build_opener(ProxyHandler({}))  # `http_proxy` is meant for the internet.
+    with without_proxy.open(post, timeout=2.5) as response:  # Slack waits for 3 s.
         return json.load(response)
 
 

@@ -43,7 +43,7 @@ func main() {
 
 // watch passes the primaries of one stream to receive. It returns nil when the deadline has passed.
 func watch(node, cluster string, receive func(*consensusv1.Primary)) error {
-	connection, err := grpc.NewClient(node, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	connection, err := grpc.NewClient(node, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,8 @@ from typing import Final
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from services.shared.runtime.grpc_options import connection_options
+
 SERVING: Final = "serving"
 NOT_SERVING: Final = "not serving"
 UNKNOWN: Final = "does not know this name"
@@ -26,7 +28,7 @@ def probe(endpoint: str) -> int:
     """Print the health of an endpoint without TLS, and return the exit code: all of `node health HOST:PORT`."""
 
     async def ask() -> str:
-        async with grpc.aio.insecure_channel(endpoint, [("grpc.enable_http_proxy", 0)]) as channel:
+        async with grpc.aio.insecure_channel(endpoint, connection_options()) as channel:
             return await grpc_health(channel, _TIMEOUT_S)
 
     state = asyncio.run(ask())

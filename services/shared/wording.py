@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
+from typing import Final
+
+# Quotes and backslashes end a URL, so that a line of JSON stays valid.
+_URL_AFTER_SCHEME: Final = re.compile(r"""://(?:[^\s/?#"\\]*@)?([^\s/?#"\\]+)(?:[/?#][^\s"<>\\]*(?<![.,:;)']))?""")
 
 
 def and_more(count: int, template: str = " {}") -> str:
@@ -13,3 +18,8 @@ def and_more(count: int, template: str = " {}") -> str:
 def first_few(items: Sequence[object], max_count: int) -> str:
     """Return the first items, and the number of the others: `db1, db2 and 3 more`."""
     return ", ".join(map(str, items[:max_count])) + and_more(len(items) - max_count)
+
+
+def without_url_secrets(text: str) -> str:
+    """Return a text with each URL cut to its scheme and host: chat services keep their secret in the path."""
+    return _URL_AFTER_SCHEME.sub(r"://\1", text)

@@ -28,8 +28,12 @@ log = logging.getLogger(__name__)
 
 _FIRST_PAUSE_S: Final = 0.05
 _MAX_PAUSE_S: Final = 1.0
-# Channels share connections by default, so a new channel would reuse a dead one.
-_CHANNEL_OPTIONS: Final = (("grpc.use_local_subchannel_pool", 1),)
+_CHANNEL_OPTIONS: Final = (
+    # Channels share connections by default, so a new channel would reuse a dead one.
+    ("grpc.use_local_subchannel_pool", 1),
+    # `http_proxy` is meant for the internet. Only `grpc_proxy`, which gRPC prefers to it, is meant for the nodes.
+    ("grpc.enable_http_proxy", int(bool(os.environ.get("grpc_proxy")))),  # noqa: SIM112
+)
 
 
 class NoPrimary(Exception):

@@ -24,10 +24,12 @@ from services.shared.runtime.config.values import (
     parse_host_port,
     parse_size,
 )
+from services.shared.runtime.grpc_options import connection_options
 from services.shared.runtime.logs import start_logging
 from services.shared.runtime.own_address import RESOLVER
 from services.shared.runtime.process import raise_file_limit
 from services.shared.runtime.tls_socket import TlsSocket
+from services.shared.wording import without_url_secrets
 
 EXPORTERS: Final = "opentelemetry_traces_exporter"
 """Entry point group of OpenTelemetry's span exporters."""
@@ -38,7 +40,7 @@ METRICS_EXPORTERS: Final = "opentelemetry_metrics_exporter"
 def load_exporter(group: str, name: str) -> Any:
     """Create the exporter with a name from one of these groups; raise `ValueError` if it is not installed."""
     (entry_point,) = entry_points(group=group, name=name)
-    return entry_point.load()()
+    return entry_point.load()(**({"channel_options": connection_options()} if name == "otlp_proto_grpc" else {}))
 
 
 PRIVATE: Final = 0o077
@@ -108,7 +110,8 @@ def parse_metrics_exporter(value: object) -> str:
 
 def _installed(what: str, installed: set[str], value: object) -> str:
     if value not in installed:
-        raise ValueError(f"unknown exporter {value!r} for {what}; installed: {', '.join(sorted(installed))}")
+        name = without_url_secrets(str(value))  # The address of a collector may have been put here.
+        raise ValueError(f"unknown exporter {name!r} for {what}; installed: {', '.join(sorted(installed))}")
     return str(value)
 
 

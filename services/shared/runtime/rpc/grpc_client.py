@@ -24,6 +24,7 @@ import grpc
 
 from services.shared.runtime.clock import monotonic_s, until_tick_s, wall_clock_step
 from services.shared.runtime.errors import DependencyUnavailable
+from services.shared.runtime.grpc_options import connection_options
 from services.shared.runtime.rpc.status import transport_message
 
 PING_MS: Final = 10_000
@@ -77,15 +78,19 @@ class TlsSettings(Protocol):
 
 
 def read_tls_files(settings: TlsSettings) -> list[bytes]:
-    """Return the contents of `tls_files`.
+    """Return the contents of `tls_files`; see `read_pem`."""
+    return [read_pem(file) for file in settings.tls_files]
+
+
+def read_pem(file: Path) -> bytes:
+    """Return the content of a file with certificates or a key.
 
     Raises:
-        OSError: A file cannot be read, or is empty while it is overwritten. gRPC aborts the process on an empty key.
+        OSError: It cannot be read, or is empty while it is overwritten. gRPC aborts the process on an empty key.
     """
-    contents = [file.read_bytes() for file in settings.tls_files]
-    if b"" in contents:
-        raise OSError(errno.ENODATA, "the file is empty", str(settings.tls_files[contents.index(b"")]))
-    return contents
+    if not (content := file.read_bytes()):
+        raise OSError(errno.ENODATA, "the file is empty", str(file))
+    return content
 
 
 class _Channels(grpc.aio.Channel):
@@ -183,14 +188,12 @@ class WideChannel(_Channels):
 
 ChannelOptions = Sequence[tuple[str, int | str]]
 
+CONNECT_TIMEOUT: Final = ("grpc.min_reconnect_backoff_ms", 2_000)
+"""In spite of its name, this is also the connection timeout: three round trips with TLS, and a busy server."""
+
 _OPTIONS: Final = (
     *client_pings(timeout_ms=5_000),
-    ("grpc.initial_reconnect_backoff_ms", 50),
-    # In spite of its name, this is also the connection timeout: three round trips with TLS, and a busy server.
-    ("grpc.min_reconnect_backoff_ms", 2_000),
-    ("grpc.max_reconnect_backoff_ms", 1_000),
-    # The default is 30 s, for which a pod that returns at another address would stay unreachable.
-    ("grpc.dns_min_time_between_resolutions_ms", 1_000),
+    CONNECT_TIMEOUT,
     ("grpc.max_receive_message_length", 64 * 1024 * 1024),
 )
 
@@ -203,10 +206,11 @@ def open_channel(
     Args:
         endpoint: `host:port`, resolved again at most once a second while connections fail.
         settings: TLS files of this process, read again when they change; without them, the channel is not encrypted.
-        options: gRPC channel arguments that replace the default ones.
+        options: gRPC channel arguments that replace the default ones; `connection_options` always apply.
         token: Bearer token for each call; empty = none.
     """
     shown = (_UnaryToken(token), _StreamToken(token)) if token else ()
+    options = (*connection_options(), *options)
     if settings is None or not settings.tls_enabled:
         return grpc.aio.insecure_channel(endpoint, options=options, interceptors=shown)
 
@@ -222,7 +226,12 @@ def open_pinned_channel(
 ) -> grpc.aio.Channel:
     """Open a channel that accepts only a server with this very certificate (PEM); raise `OSError` for a TLS file."""
     _, key, chain = read_tls_files(settings)
-    return grpc.aio.secure_channel(endpoint, grpc.ssl_channel_credentials(certificate, key, chain), options=options)
+    return open_tls_channel(endpoint, grpc.ssl_channel_credentials(certificate, key, chain), options)
+
+
+def open_tls_channel(endpoint: str, credentials: grpc.ChannelCredentials, options: ChannelOptions) -> grpc.aio.Channel:
+    """Open a channel with other certificates than those of this process."""
+    return grpc.aio.secure_channel(endpoint, credentials, options=(*connection_options(), *options))
 
 
 def open_wide_channel(endpoint: str, settings: TlsSettings) -> grpc.aio.Channel:
@@ -232,10 +241,11 @@ def open_wide_channel(endpoint: str, settings: TlsSettings) -> grpc.aio.Channel:
 
 def open_blocking_channel(endpoint: str, settings: TlsSettings) -> grpc.Channel:
     """Open a channel whose calls block, for a thread without an event loop; may raise `OSError` for a TLS file."""
+    options = (*connection_options(), *_OPTIONS)
     if not settings.tls_enabled:
-        return grpc.insecure_channel(endpoint, options=_OPTIONS)
+        return grpc.insecure_channel(endpoint, options=options)
     credentials = grpc.ssl_channel_credentials(*read_tls_files(settings))
-    return grpc.secure_channel(endpoint, credentials, options=_OPTIONS)
+    return grpc.secure_channel(endpoint, credentials, options=options)
 
 
 class _Token:
