@@ -16,6 +16,7 @@ from services.recovery.core.model.hooks import CallService, Hooks, RunProgram
 from services.recovery.health import group
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.web_route import WebRoute
 
 _MIN_FREE_BYTES, _AMPLE_FREE_BYTES = 128 << 20, 1 << 30
 """Between these, 5 % of the disk must be free. After a full disk, consensus needs 64 MiB to continue."""
@@ -68,13 +69,17 @@ def _file_problems(settings: RecoverySettings) -> Iterator[Condition]:
 
 
 def _receiver_problems(node: str, hooks: Hooks) -> Iterator[Condition]:
-    """Yield the hooks whose receiver accepts no TCP connection. Nothing is sent."""
+    """Yield the hooks whose receiver, or the proxy before it, accepts no TCP connection. Nothing is sent."""
     for hook in hooks.hooks:
         if isinstance(action := hook.action, RunProgram):
             continue
+        route = None
         try:
-            url = urlsplit(f"//{action.endpoint}" if isinstance(action, CallService) else action.url)
-            port = url.port or (443 if url.scheme == "https" else 80)
-            socket.create_connection((url.hostname, port), _CONNECT_S).close()
+            if isinstance(action, CallService):
+                route = WebRoute(urlsplit(f"http://{action.endpoint}"))
+            else:
+                route = WebRoute.to(action.url)
+            socket.create_connection(route.first_hop, _CONNECT_S).close()
         except (OSError, ValueError) as error:
-            yield group.report_unreachable_hook(node, hook.subject, str(error))
+            problem = f"{route}: {error}" if route and route.proxy else str(error)
+            yield group.report_unreachable_hook(node, hook.subject, problem)

@@ -19,6 +19,8 @@ from threading import Barrier
 from types import MappingProxyType
 from typing import Any, Final, Self, TextIO
 
+from services.shared.wording import without_url_secrets
+
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _common: Final[ContextVar[Mapping[str, str]]] = ContextVar("common_log_fields", default=MappingProxyType({}))
 
@@ -95,9 +97,16 @@ class TextFormatter(logging.Formatter):
         return "\n".join((line, *map(_escaped, traceback)))
 
 
+class SecretFreeHandler(logging.StreamHandler[TextIO]):
+    """Cuts URLs, also those in the lines of libraries and in tracebacks."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return without_url_secrets(super().format(record))
+
+
 def start_logging(service: str, node: str, level: str, stream: TextIO | None = None) -> None:
     """Send all logs of this process to a stream, by default standard error; `service` is empty if it runs several."""
-    handler = logging.StreamHandler(stream or sys.stderr)
+    handler = SecretFreeHandler(stream or sys.stderr)
     handler.setFormatter(TextFormatter() if handler.stream.isatty() else JsonFormatter(service, node))
     logging.basicConfig(level=level, handlers=[handler], force=True)
     configured = logging.getLogger().level

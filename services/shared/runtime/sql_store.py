@@ -162,9 +162,9 @@ def _version(connection: sa.Connection, version_table: str) -> str | None:
 
 
 def shown(url: str) -> str:
-    """Return a URL without its password."""
+    """Return a URL without its password and its options, which may contain one."""
     try:
-        return sa.make_url(url).render_as_string(hide_password=True)
+        return sa.make_url(url).set(query={}).render_as_string(hide_password=True)
     except SQLAlchemyError:
         return "(invalid URL)"
 

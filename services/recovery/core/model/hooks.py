@@ -28,6 +28,7 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.shared.mysql.gtid import abbreviated
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
+from services.shared.wording import without_url_secrets
 
 MAX_TIMEOUT: Final = timedelta(days=1)
 """Longest timeout of an attempt."""
@@ -379,11 +380,17 @@ class HookOutcome:
 
 def summarize_output(output: bytes) -> str:
     """Return the last lines of an output, joined and shortened, or "" if there are none."""
-    lines = [line.strip() for line in output.decode(errors="replace").splitlines() if line.strip()]
+    lines = [line.strip() for line in without_url_secrets(output.decode(errors="replace")).splitlines() if line.strip()]
     text = " | ".join(
         "".join(character for character in line if character.isprintable()) for line in lines[-_MAX_OUTPUT_LINES:]
     )
     return text if len(text) <= _MAX_OUTPUT_TEXT else f"…{text[-_MAX_OUTPUT_TEXT:]}"
+
+
+def with_output(how: str, output: bytes) -> str:
+    """Return how a call has ended, followed by the end of its output."""
+    lines = summarize_output(output)
+    return f"{how}: {lines}" if lines else how
 
 
 _BEFORE_FAILOVER: Final = (HookPoint.PRE_FAILOVER,)

@@ -1,26 +1,19 @@
 """Calls hooks while the lease is valid; the runner cancels a call when the lease is lost.
 
 A hook is a program, started without a shell, whose whole process group is killed at the timeout; a `HookService` of the
-user; or a URL. Redirects are not followed, because only configured addresses may receive events. Programs receive the
-data of the event as variables.
+user; or a URL. Programs receive the data of the event as variables.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import http.client
 import os
 import signal
-import socket
-import ssl
 import time
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
-from functools import cached_property
 from typing import Final
-from urllib.parse import urlsplit
 
 import grpc
 from google.protobuf.json_format import MessageToJson
@@ -39,10 +32,12 @@ from services.recovery.core.model.hooks import (
     build_environment,
     substitute_placeholders,
     summarize_output,
+    with_output,
 )
 from services.recovery.core.model.step import StepState
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.hook import HookCommand
+from services.recovery.integrations.hooks.webhook import WebPoster
 from services.recovery.integrations.traces.spans import trace_headers
 from services.recovery.messages.convert import keys_to_proto, recovery_to_proto
 from services.recovery.ports import CallHook
@@ -169,25 +164,20 @@ async def run_program(argv: Sequence[str], environment: Mapping[str, str], timeo
             code = await process.wait()
     except TimeoutError:
         await _kill(process)
-        return HookOutcome(False, _with_output(f"killed after {timeout.total_seconds():g} s", output.end()))
+        return HookOutcome(False, with_output(f"killed after {timeout.total_seconds():g} s", output.end()))
     except BaseException:  # Cancelled: the next attempt must not find it running.
         await _kill(process)
         output.end()
         raise
     elapsed_ms = (time.monotonic() - started) * 1000
     how = f"exit code {code}" if code >= 0 else f"ended by {signal.Signals(-code).name}"
-    return HookOutcome(code == 0, _with_output(f"{how} after {elapsed_ms:.0f} ms", output.end()))
+    return HookOutcome(code == 0, with_output(f"{how} after {elapsed_ms:.0f} ms", output.end()))
 
 
 async def _kill(process: asyncio.subprocess.Process) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
     await asyncio.shield(process.wait())
-
-
-def _with_output(how: str, output: bytes) -> str:
-    lines = summarize_output(output)
-    return f"{how}: {lines}" if lines else how
 
 
 def open_hook_channel(settings: ServiceSettings, endpoint: str) -> grpc.aio.Channel:
@@ -213,75 +203,7 @@ async def call_service(
             end_if_cancelled()
             return HookOutcome(False, summarize_output(f"{endpoint}: {transport_message(error)}".encode()))
     elapsed_ms = (monotonic_s() - started) * 1000
-    return HookOutcome(True, _with_output(f"OK after {elapsed_ms:.0f} ms", answer.message.encode()))
-
-
-_THREADS: Final = 8
-
-
-class WebPoster:
-    """Posts in its own threads; the connection of an abandoned call is closed, so that its thread ends."""
-
-    def __init__(self) -> None:
-        self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="webhook")
-
-    @cached_property
-    def _tls(self) -> ssl.SSLContext:
-        """Loading the system's authorities takes 15 ms, and most nodes have no such hook."""
-        return ssl.create_default_context()
-
-    async def post(self, url: str, headers: Mapping[str, str], body: bytes, timeout: timedelta) -> HookOutcome:
-        connection = self._connection(url, timeout)
-        work = asyncio.get_running_loop().run_in_executor(self._threads, _post, connection, url, headers, body)
-        try:
-            async with asyncio.timeout(timeout.total_seconds()):
-                return await asyncio.shield(work)
-        except TimeoutError:
-            return HookOutcome(False, f"{_shown(url)} did not respond within {timeout.total_seconds():g} s")
-        finally:
-            _abort(connection)
-
-    def close(self) -> None:
-        self._threads.shutdown(wait=False, cancel_futures=True)
-
-    def _connection(self, url: str, timeout: timedelta) -> http.client.HTTPConnection:
-        parts = urlsplit(url)
-        assert parts.hostname is not None
-        if parts.scheme == "https":
-            return http.client.HTTPSConnection(
-                parts.hostname, parts.port, timeout=timeout.total_seconds(), context=self._tls
-            )
-        return http.client.HTTPConnection(parts.hostname, parts.port, timeout=timeout.total_seconds())
-
-
-def _post(connection: http.client.HTTPConnection, url: str, headers: Mapping[str, str], body: bytes) -> HookOutcome:
-    started = time.monotonic()
-    parts = urlsplit(url)
-    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    try:
-        connection.request("POST", target, body, {**headers, "Content-Type": "application/json"})
-        response = connection.getresponse()
-        answer = response.read(_KEPT_BYTES)
-    except (OSError, http.client.HTTPException, ValueError, AttributeError) as error:
-        # AttributeError: the connection was closed during the call because of the timeout.
-        return HookOutcome(False, f"{_shown(url)}: {error or type(error).__name__}")
-    elapsed_ms = (time.monotonic() - started) * 1000
-    how = f"status {response.status} after {elapsed_ms:.0f} ms"
-    return HookOutcome(200 <= response.status < 300, _with_output(how, answer))
-
-
-def _abort(connection: http.client.HTTPConnection) -> None:
-    """Abort the blocked call of a thread; the thread then closes the connection."""
-    if connection.sock is not None:
-        with contextlib.suppress(OSError):
-            connection.sock.shutdown(socket.SHUT_RDWR)
-    connection.close()
-
-
-def _shown(url: str) -> str:
-    """Return a URL without parts that may be secret."""
-    parts = urlsplit(url)
-    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
+    return HookOutcome(True, with_output(f"OK after {elapsed_ms:.0f} ms", answer.message.encode()))
 
 
 _KEY_HEADER: Final = "Idempotency-Key"

@@ -29,6 +29,7 @@ from services.recovery.core.model.hooks import (
 from services.shared.mapping import duration_from_proto
 from services.shared.offline.snapshot_file import SnapshotFileError, read_message
 from services.shared.runtime.config.values import parse_duration, parse_host_port
+from services.shared.wording import without_url_secrets
 
 _MAY_VETO: Final = "detection_may_veto"
 _KEYS: Final = (*(point.value for point in HookPoint), _MAY_VETO)
@@ -45,7 +46,7 @@ class _Wrong(ValueError):
     """An invalid field: its path within the hook, and the expected value."""
 
     def __init__(self, path: tuple[str | int, ...], problem: str) -> None:
-        super().__init__(problem)
+        super().__init__(without_url_secrets(problem))
         self.path = path
 
 

@@ -13,6 +13,7 @@ from services.recovery.clients.host import HostChecks
 from services.recovery.clients.nodes import hook_problems
 from services.recovery.core.model.hooks import NO_HOOKS, CallService, Hook, HookPoint, Hooks, PostEvent, RunProgram
 from services.recovery.settings import RecoverySettings
+from tests.support.company_network import web_proxy
 
 
 def reasons(check: HostChecks) -> list[str]:
@@ -40,6 +41,14 @@ def test_receivers_of_hooks_are_reported_until_they_listen(tmp_path: Path) -> No
         assert "secret" not in str(check())
         receiver.listen()
         assert reasons(check) == []
+
+
+async def test_receiver_behind_a_proxy_needs_only_the_proxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.socket() as receiver:
+        receiver.bind(("127.0.0.1", 0))
+        hooks = Hooks((Hook(HookPoint.FENCE, "url", PostEvent(f"http://127.0.0.1:{receiver.getsockname()[1]}/")),))
+        async with web_proxy(monkeypatch):
+            assert reasons(HostChecks(RecoverySettings(data_dir=tmp_path / "unused"), lambda: hooks)) == []
 
 
 @pytest.mark.parametrize(

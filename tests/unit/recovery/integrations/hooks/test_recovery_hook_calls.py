@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import ssl
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -13,6 +14,7 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import grpc
 import pytest
@@ -20,6 +22,7 @@ from primacy.recovery.v1 import hook_pb2 as pb
 from primacy.recovery.v1 import hook_pb2_grpc
 
 from lab.eventually import eventually
+from lab.nodes.certificates import Authority
 from services.recovery.core.engine.lease import to_nanoseconds
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.hooks import (
@@ -41,6 +44,7 @@ from services.recovery.integrations.hooks.caller import HookCaller, open_hook_ch
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.clock import boottime_ns
 from services.shared.topology.key import InstanceKey
+from tests.support.company_network import trust_system_wide, web_proxy
 from tests.support.recovery.fakes import FakeLease
 
 P = InstanceKey("p", 3306)
@@ -164,9 +168,9 @@ class Web:
 
 
 @asynccontextmanager
-async def web(**behaviour: Any) -> AsyncIterator[Web]:
+async def web(tls: ssl.SSLContext | None = None, **behaviour: Any) -> AsyncIterator[Web]:
     made = Web(**behaviour)
-    server = await asyncio.start_server(made.serve, "127.0.0.1", 0)
+    server = await asyncio.start_server(made.serve, "127.0.0.1", 0, ssl=tls)
     made.url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/hook?room=1"
     async with server:
         yield made
@@ -215,6 +219,68 @@ async def test_url_that_hangs_ends_at_its_time_and_tells_no_secret(caller: HookC
     assert "did not respond within 0.3 s" in outcome.text or "timed out" in outcome.text
     assert "secret" not in outcome.text
     assert "room" not in outcome.text
+    assert "/hook" not in outcome.text
+
+
+@pytest.mark.parametrize(
+    ("path", "answer"),
+    [
+        pytest.param("/T1/s3cret", b"", id="it hangs up"),
+        pytest.param("/T1/s3cret key", b"", id="the path has a space"),
+        pytest.param("/T1/s3cret?a=1", b"HTTP/1.1 404 No\r\n\r\nCannot POST /T1/s3cret", id="it repeats the path"),
+        pytest.param("/?key=s3cret", b"HTTP/1.1 404 No\r\n\r\nno route for /?key=s3cret", id="it repeats the query"),
+        pytest.param("/s3cret", b"HTTP/1.1 301 No\r\n\r\n<a href='https://chat/s3cret/'>", id="it has moved"),
+    ],
+)
+async def test_failure_shows_no_path(caller: HookCaller, path: str, answer: bytes) -> None:
+    async with web(answer=answer) as server:
+        outcome = await caller.call(call(PostEvent(server.url.replace("/hook?room=1", path))))
+
+    assert not outcome.succeeded
+    assert "s3cret" not in outcome.text
+
+
+async def test_url_in_the_output_of_a_program_is_cut_after_its_host(caller: HookCaller) -> None:
+    outcome = await caller.call(call(python("exit('404 for https://bot:s3cret@chat:8443/T1/s3cret, giving up')")))
+
+    assert outcome.text.endswith(": 404 for https://chat:8443, giving up")
+
+
+async def test_url_is_reached_through_the_proxy(caller: HookCaller, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with web() as server, web_proxy(monkeypatch, urlsplit(server.url).port) as proxy:
+        monkeypatch.setenv("http_proxy", proxy.url.replace("//", "//me:p%40ss@"))
+        assert (await caller.call(call(PostEvent(server.url)))).succeeded
+        (request,) = proxy.requests
+        assert request.startswith(f"POST {server.url} HTTP/1.1")
+        assert "Proxy-Authorization: Basic bWU6cEBzcw==" in request
+
+        monkeypatch.setenv("no_proxy", "example.com, 127.0.0.0/8")
+        assert (await caller.call(call(PostEvent(server.url)))).succeeded
+        assert len(proxy.requests) == 1
+
+
+async def test_https_goes_through_a_tunnel(caller: HookCaller, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    certificate, tls = Authority(tmp_path).issue("chat"), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(certificate.cert, certificate.key)
+    trust_system_wide(monkeypatch, certificate.ca)
+    async with web(tls) as server, web_proxy(monkeypatch, port := urlsplit(server.url).port) as proxy:
+        monkeypatch.setenv("https_proxy", proxy.url.replace("http://", "me:p%40ss@"))
+        assert (await caller.call(call(PostEvent(server.url.replace("http:", "https:"))))).succeeded
+
+    (request,) = proxy.requests
+    assert request.startswith(f"CONNECT 127.0.0.1:{port} ")
+    assert "Proxy-Authorization: Basic bWU6cEBzcw==" in request
+    assert b"Proxy-Authorization" not in server.requests[0]
+
+
+async def test_proxy_that_refuses_is_named(caller: HookCaller, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with web() as server, web_proxy(monkeypatch) as proxy:
+        monkeypatch.setenv("https_proxy", proxy.url.replace("//", "//me:s3cret@"))
+        outcome = await caller.call(call(PostEvent(server.url.replace("http:", "https:"))))
+
+    assert not outcome.succeeded
+    assert f"through the proxy {proxy.url.removeprefix('http://')}: " in outcome.text
+    assert "s3cret" not in outcome.text
 
 
 class Service(hook_pb2_grpc.HookServiceServicer):
