@@ -34,6 +34,7 @@ from services.shared.wording import and_more
 
 _MAX_TITLES: Final = 20
 _MAX_GTID_SET: Final = 200
+_EXAMPLE_DOMAIN: Final = "mysql-headless.databases-production.svc.europe-west.example.com"
 BLOCKED_AFTER: Final = timedelta(seconds=10)
 """How long a recovery must be blocked before a message is sent: many blocks end within seconds."""
 RECENT: Final = timedelta(minutes=10)
@@ -230,8 +231,8 @@ def _server_of(condition: Condition) -> str:
 
 
 def example(now: datetime) -> Notification:
-    """Return a message about a fictitious failover, for a test."""
-    failed, successor = InstanceKey("db1.example.com", 3306), InstanceKey("db2.example.com", 3306)
+    """Return a message about a fictitious failover, for a test. Its names make it longer than a pager's limit."""
+    failed, successor, replica = (InstanceKey(f"db{number}.{_EXAMPLE_DOMAIN}", 3306) for number in (1, 2, 3))
     began = now - timedelta(seconds=1)
     promote = Step(1, StepKind.PROMOTE, successor, state=StepState.DONE, start_time=began, elapsed=timedelta(0, 0.4))
     notification = of_recovery(
@@ -244,7 +245,7 @@ def example(now: datetime) -> Notification:
             state=RecoveryState.SUCCEEDED,
             description="the primary does not respond, and none of its replicas receives from it",
             loss=Loss(LossState.PROVEN_NONE),
-            steps=(promote, Step(2, StepKind.REPOINT, InstanceKey("db3.example.com", 3306), state=StepState.DONE)),
+            steps=(promote, Step(2, StepKind.REPOINT, replica, state=StepState.DONE)),
             detect_time=began,
             start_time=began,
             end_time=now,
@@ -256,7 +257,6 @@ def example(now: datetime) -> Notification:
     test = "This is only a TEST. A message about a real failover looks like this:"
     return replace(
         notification,
-        severity=Severity.INFO,
         title=f"TEST of primacy. {notification.title}",
         lines=(test, *notification.lines),
     )

@@ -11,6 +11,7 @@ import json
 import logging
 import math
 import os
+import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -24,6 +25,7 @@ from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.interpreter import PYTHON
 from services.shared.runtime.logs import log_with
+from services.shared.runtime.security.system_authorities import system_authorities_path
 
 log = logging.getLogger(__name__)
 
@@ -34,6 +36,8 @@ _MAX_WAITING: Final = 1_000
 """Messages that wait for one target; further ones are only logged."""
 _MAX_SINGLE: Final = 5
 """More messages than this that wait for a target are sent as one: a lost data centre is many events."""
+_MAX_LINE, _MAX_BODY = 4_000, 25_000
+"""In characters of up to four bytes: Linux starts no program with a variable of more than 128 KiB."""
 _TYPES: Final = {Severity.INFO: "success", Severity.WARNING: "warning", Severity.CRITICAL: "failure"}
 _MAX_KNOWN: Final = 10_000
 """Events that are remembered, the latest ones."""
@@ -127,7 +131,9 @@ class Notifier:
     async def send_test(self, example: Notification) -> list[tuple[Target, str]]:
         """Send an example to every target; return why it failed, or an empty text, for each."""
         targets = self._targets()
-        problems = await asyncio.gather(*(self._send(target, self._linked(example)) for target in targets))
+        # Pagers route by severity, and some drop a mere success: the example must take the path of a real alert.
+        examples = (replace(example, severity=max(example.severity, target.severity)) for target in targets)
+        problems = await asyncio.gather(*map(self._send, targets, map(self._linked, examples)))
         return list(zip(targets, problems, strict=True))
 
     async def run(self) -> None:
@@ -205,7 +211,7 @@ class Notifier:
 
 def _one_line(text: str) -> str:
     """Return a text of a message without line breaks, with which a server could forge lines such as `To do: …`."""
-    return "".join(character if character.isprintable() else " " for character in text)
+    return "".join(character if character.isprintable() else " " for character in text[:_MAX_LINE])
 
 
 async def send_now(target: Target, notification: Notification) -> str:
@@ -213,10 +219,11 @@ async def send_now(target: Target, notification: Notification) -> str:
     message = {
         "url": target.url,
         "title": _one_line(notification.title),
-        "body": "\n".join(map(_one_line, notification.lines)),
+        "body": "\n".join(map(_one_line, notification.lines))[:_MAX_BODY],
         "type": _TYPES[notification.severity],
     }
-    environment = {**os.environ, VARIABLE: json.dumps(message)}
+    authorities = {"REQUESTS_CA_BUNDLE": system_authorities_path()}
+    environment = {**authorities, **os.environ, VARIABLE: json.dumps(message, ensure_ascii=False)}
     program = (*PYTHON, "-m", "services.recovery.integrations.notifications.send")
     outcome = await run_program(program, environment, _TIMEOUT)
-    return "" if outcome.succeeded else outcome.text.replace(target.url, target.name)
+    return "" if outcome.succeeded else re.sub(rf"{re.escape(target.name)}://\S+", target.name, outcome.text)

@@ -7,11 +7,32 @@ the normal priority: with a lower one, it does not finish within its timeout on 
 from __future__ import annotations
 
 import json
+import logging
 import os
+import re
 import sys
 from typing import Final
 
 VARIABLE: Final = "PRIMACY_NOTIFICATION"
+_SHORTEST_TITLE: Final = 130
+"""Opsgenie cuts a title here, although Apprise states a higher limit for it."""
+_URGENT: Final = ("Loss:", "To do:", "Details:")
+_CLOSED_BY_SUCCESS: Final = ("Opsgenie", "Jira")
+"""For these, Apprise takes `success` as an order to close an alert. It finds none, and silently sends nothing."""
+
+
+def arrange_body(title: str, body: str, max_title: int, max_body: int) -> str:
+    """Return the body in an order that survives a cut at a target's limits.
+
+    Args:
+        max_title: 0 = the target has no titles, and the title becomes the start of the body.
+    """
+    lines = body.split("\n")
+    if len(title) + len("\r\n") + len(body) > max_body:
+        lines.sort(key=lambda line: not line.startswith(_URGENT))
+    # A title ends with its worst news, such as "TRANSACTIONS MAY BE LOST".
+    is_title_cut = 0 < min(max_title, _SHORTEST_TITLE) < len(title)
+    return "\n".join([title, *lines] if is_title_cut else lines)
 
 
 def main() -> int:
@@ -22,10 +43,20 @@ def main() -> int:
     if not sender.add(message["url"]):
         sys.stderr.write("the URL is not one that Apprise knows\n")
         return 1
-    # Plain text, so that what a server says, such as an error, is no HTML or Markdown for the reader.
-    plain = apprise.NotifyFormat.TEXT
-    sent = sender.notify(title=message["title"], body=message["body"], notify_type=message["type"], body_format=plain)
-    return 0 if sent else 1
+    target, kind = sender[0], message["type"]
+    if not re.search(r"[?&]overflow=", message["url"]):
+        target.overflow_mode = apprise.OverflowMode.TRUNCATE  # By default, the target would refuse a long message.
+    if kind == "success" and str(target.service_name) in _CLOSED_BY_SUCCESS:
+        kind = "warning"
+    body = arrange_body(message["title"], message["body"], target.title_maxlen, target.body_maxlen)
+    with apprise.LogCapture(level=logging.WARNING) as warnings:  # type: ignore[no-untyped-call]
+        # Plain text, so that what a server says, such as an error, is no HTML or Markdown for the reader.
+        if sender.notify(title=message["title"], body=body, notify_type=kind, body_format=apprise.NotifyFormat.TEXT):
+            return 0
+        status = re.search(r"error=(\d{3})\b", warnings.getvalue())  # The rest of a warning may quote a key.
+    problem = f"responded with status {status[1]}" if status else "was not reached, or refused the message"
+    sys.stderr.write(f"the target {problem}\n")
+    return 1
 
 
 if __name__ == "__main__":
