@@ -35,7 +35,7 @@ from services.recovery.integrations.notifications.messages import (
     Target,
 )
 from services.recovery.integrations.proxysql.admin import ProxysqlAccount
-from services.recovery.integrations.publish.etcd import EtcdAccount
+from services.recovery.integrations.publish.ports import StoreAccount
 from services.recovery.integrations.publish.stores import (
     StoreAccess,
 )
@@ -122,11 +122,14 @@ def credentials(settings: RecoverySettings) -> Credentials:
 
 
 def store_access(settings: RecoverySettings) -> StoreAccess:
+    certificate, key = settings.key_value_cert_file, settings.key_value_key_file
     return StoreAccess(
         settings.key_value_timeout,
         settings.key_value_ca_file,
         read_setting_file(settings.consul_token_file, "", str),
-        EtcdAccount(settings.etcd_user, read_setting_file(settings.etcd_password_file, "", str)),
+        StoreAccount(settings.etcd_user, read_setting_file(settings.etcd_password_file, "", str)),
+        StoreAccount(settings.zookeeper_user, read_setting_file(settings.zookeeper_password_file, "", str)),
+        (certificate, key) if certificate and key else None,
     )
 
 

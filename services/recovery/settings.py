@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from datetime import timedelta
 from pathlib import Path
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, Self
 
-from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
+from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
 from pydantic_settings import SettingsConfigDict
 
 from services.recovery.core.model.hooks import NO_HOOKS, Hooks
@@ -78,12 +78,21 @@ class RecoverySettings(MysqlAccess):
     """First part of all keys in the stores, followed by the alias of a cluster."""
     key_value_ca_file: Path | None = None
     """CA certificates for stores with TLS, PEM; unset: those of the system."""
+    key_value_cert_file: Path | None = None
+    """Client certificate for stores with TLS, PEM; unset: none. A renewed one is used without a restart."""
+    key_value_key_file: Path | None = None
+    """Private key of `key_value_cert_file`, PEM, not encrypted."""
     consul_token_file: Path | None = None
     """File with the ACL token for Consul; unset: no token."""
     etcd_user: str = ""
     """User for etcd; empty: no authentication."""
     etcd_password_file: Path | None = None
     """File with the password of `etcd_user`."""
+    zookeeper_user: str = ""
+    """User for ZooKeeper, of the scheme `digest`; empty: no authentication. Only this user may change the keys that
+    primacy then creates; all may read them."""
+    zookeeper_password_file: Path | None = None
+    """File with the password of `zookeeper_user`."""
 
     proxysql_servers: tuple[HostPort, ...] = ()
     """Admin interfaces of ProxySQL servers, each as `host:port`."""
@@ -124,6 +133,14 @@ class RecoverySettings(MysqlAccess):
     """Longest time to connect to a replica."""
     key_value_timeout: ClassVar[timedelta] = timedelta(seconds=2)
     """Longest time for one call to a store."""
+
+    @model_validator(mode="after")
+    def _check_store_access(self) -> Self:
+        if (self.key_value_cert_file is None) is not (self.key_value_key_file is None):
+            raise ValueError("key_value_cert_file and key_value_key_file must be set together")
+        if bool(self.zookeeper_user) is (self.zookeeper_password_file is None):
+            raise ValueError("zookeeper_user and zookeeper_password_file must be set together")
+        return self
 
     @property
     def export_dir(self) -> Path:

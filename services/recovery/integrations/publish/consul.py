@@ -6,6 +6,7 @@ import base64
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
+from pathlib import Path
 from typing import Any, Final
 
 import consul
@@ -13,6 +14,7 @@ import requests
 
 from services.recovery.integrations.publish.key_value_entries import TOKEN, StoredEntries, Write, key_of
 from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable
+from services.shared.runtime.security.system_authorities import system_authorities_path
 
 _ROLLED_BACK: Final = "409 "
 """Prefix of the error text when a transaction was rolled back for any reason."""
@@ -26,6 +28,7 @@ class ConsulAgent:
 
     Attributes:
         ca_file: CA certificates, PEM; empty = those of the system.
+        client_files: The files of the client's certificate and key, read for each connection; None = it has none.
         token: Returns the current ACL token; empty = none.
     """
 
@@ -33,6 +36,7 @@ class ConsulAgent:
     port: int
     tls: bool = False
     ca_file: str = ""
+    client_files: tuple[Path, Path] | None = None
     token: Callable[[], str] = str
 
 
@@ -46,9 +50,11 @@ class ConsulStore:
             host=agent.host,
             port=agent.port,
             scheme="https" if agent.tls else "http",
-            verify=agent.ca_file or True,
+            verify=agent.ca_file or system_authorities_path() or True,
+            cert=tuple(map(str, agent.client_files)) if agent.tls and agent.client_files else None,
             connections_timeout=timeout.total_seconds(),
         )
+        self._client.http.session.trust_env = False  # `http_proxy` is meant for the internet.
         self._token = agent.token
         self._client.http.session.auth = self._authorize  # The client does not send its own token with transactions.
 
@@ -70,7 +76,7 @@ class ConsulStore:
     def _read(self, key: str) -> StoredEntries:
         try:
             _, entries = self._client.kv.get(key, recurse=True)
-        except (consul.ConsulException, requests.RequestException, ValueError) as error:
+        except (consul.ConsulException, OSError, ValueError) as error:
             raise self._unavailable(error) from None
         by_key = {
             entry["Key"]: entry for entry in entries or () if entry["Key"] == key or entry["Key"].startswith(f"{key}/")
@@ -88,7 +94,7 @@ class ConsulStore:
         ]
         try:
             self._client.txn.put(operations)
-        except (consul.ConsulException, requests.RequestException, ValueError) as error:
+        except (consul.ConsulException, OSError, ValueError) as error:
             if str(error).startswith(_ROLLED_BACK) and _STALE in str(error):
                 return False
             raise self._unavailable(error) from None

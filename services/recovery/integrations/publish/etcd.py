@@ -6,8 +6,7 @@ that are not defined are skipped, as protobuf does with fields it does not know.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any, Final
 
@@ -15,7 +14,7 @@ import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from services.recovery.integrations.publish.key_value_entries import TOKEN, StoredEntries, Write, key_of
-from services.recovery.integrations.publish.ports import StoreUnavailable
+from services.recovery.integrations.publish.ports import StoreAccount, StoreUnavailable
 from services.shared.runtime.rpc.grpc_client import end_if_cancelled
 from services.shared.runtime.rpc.status import transport_message
 
@@ -84,24 +83,16 @@ _Authenticate: Final = message_class("AuthenticateRequest")
 _AuthenticateResponse: Final = message_class("AuthenticateResponse")
 
 
-@dataclass(frozen=True, slots=True)
-class EtcdAccount:
-    """An etcd user; the empty one means no authentication."""
-
-    user: str = ""
-    password: Callable[[], str] = str
-
-
 class EtcdStore:
     """One etcd cluster behind one endpoint; must be created in the event loop that uses it."""
 
     def __init__(
-        self, name: str, channel: grpc.aio.Channel, timeout: timedelta, account: EtcdAccount | None = None
+        self, name: str, channel: grpc.aio.Channel, timeout: timedelta, account: StoreAccount | None = None
     ) -> None:
         self.name = name
         self._channel = channel
         self._timeout_s = timeout.total_seconds()
-        self._account = account or EtcdAccount()
+        self._account = account or StoreAccount()
         self._token = ""
         self._txn = channel.unary_unary(
             "/etcdserverpb.KV/Txn",

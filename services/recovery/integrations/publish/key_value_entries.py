@@ -38,7 +38,7 @@ from services.shared.topology.instance import is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
 
-_ADDRESS: Final = re.compile(r"(consul|consul\+tls|etcd|etcd\+tls|zookeeper)://([^/\s@]+)/?")
+_ADDRESS: Final = re.compile(r"(consul|consul\+tls|etcd|etcd\+tls|zookeeper)://([^/\s@?]+)/?")
 _TLS: Final = "+tls"
 
 
@@ -64,7 +64,8 @@ class StoreAddress:
         """
         match = _ADDRESS.fullmatch(text.strip())
         if match is None:
-            raise ValueError(f"{text!r} is not consul://, etcd:// or zookeeper:// with host:port")
+            # The text is not quoted: it may have a password or a token.
+            raise ValueError("is not consul://, etcd:// or zookeeper:// with host:port, without a user or a path")
         product, hosts = match[1].removesuffix(_TLS), tuple(match[2].split(","))
         if len(hosts) > 1 and product != "zookeeper":
             raise ValueError(f"{text!r} names several hosts; only zookeeper:// allows more than one")

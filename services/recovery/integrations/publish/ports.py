@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final, NoReturn, Protocol, TypeVar
 
@@ -26,8 +27,18 @@ class StoreUnavailable(Exception):
     """A key-value store refused or did not respond in time: the request may or may not have been executed."""
 
 
+@dataclass(frozen=True, slots=True)
+class StoreAccount:
+    """A user of a store, with a function for its current password; the empty one means no authentication."""
+
+    user: str = ""
+    password: Callable[[], str] = str
+
+
 async def keep_correct(correct: Callable[[], Awaitable[bool]], changed: asyncio.Event, interval: timedelta) -> NoReturn:
     """Correct the data of another system after each change and at intervals; after a failure, with growing pauses.
+
+    These reach half of the interval, which leaves time to connect: a system that returns is correct within one.
 
     Args:
         correct: Returns whether the system responded.
@@ -35,7 +46,7 @@ async def keep_correct(correct: Callable[[], Awaitable[bool]], changed: asyncio.
     pause_s, interval_s = _FIRST_PAUSE_S, interval.total_seconds()
     while True:
         responded = await correct()
-        pause_s = _FIRST_PAUSE_S if responded else min(2 * pause_s, interval_s)
+        pause_s = _FIRST_PAUSE_S if responded else min(2 * pause_s, interval_s / 2)
         with suppress(TimeoutError):
             async with asyncio.timeout(interval_s if responded else pause_s):
                 await changed.wait()

@@ -29,7 +29,7 @@ from services.recovery.controller.state import NodeState
 from services.recovery.core.engine.lease import LeaseGuard, to_nanoseconds
 from services.recovery.core.model.step import StepState
 from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.integrations.publish.etcd import EtcdAccount, EtcdStore
+from services.recovery.integrations.publish.etcd import EtcdStore
 from services.recovery.integrations.publish.key_value_entries import (
     ENDPOINT,
     TOKEN,
@@ -43,13 +43,22 @@ from services.recovery.integrations.publish.key_value_entries import (
 from services.recovery.integrations.publish.ports import (
     KeyValueStore,
     KnownPrimaries,
+    StoreAccount,
     StoreUnavailable,
     error_of,
     keep_correct,
 )
 from services.recovery.integrations.publish.withdrawal import Withdrawals
 from services.shared.mysql.tcp import ADDRESSES, AddressCache
-from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_client import (
+    CONNECT_TIMEOUT,
+    PING_MS,
+    RenewingChannel,
+    open_channel,
+    open_tls_channel,
+    read_pem,
+)
+from services.shared.runtime.security.system_authorities import read_system_authorities
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
@@ -282,8 +291,8 @@ def wanted_of(node_state: NodeState) -> Wanted:
     return announcements(node_state.primaries, node_state.snapshot.clusters)
 
 
-_NO_PINGS: Final = ()
-"""etcd closes connections that send pings without an open call; every call has a deadline anyway."""
+_ETCD_OPTIONS: Final = (CONNECT_TIMEOUT, ("grpc.keepalive_time_ms", PING_MS), ("grpc.keepalive_timeout_ms", 5_000))
+"""Pings end a connection to a vanished host. They are sent only during calls, or etcd would close the connection."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -293,19 +302,22 @@ class StoreAccess:
     Attributes:
         ca_file: CA certificates for stores with TLS, PEM; None = those of the system.
         consul_token: Returns the current ACL token; empty = none.
+        client_files: The files of the certificate and the key for stores with TLS, PEM; None = none is presented.
     """
 
     timeout: timedelta = timedelta(seconds=2)
     ca_file: Path | None = None
     consul_token: Callable[[], str] = str
-    etcd_account: EtcdAccount = field(default_factory=EtcdAccount)
+    etcd_account: StoreAccount = field(default_factory=StoreAccount)
+    zookeeper_account: StoreAccount = field(default_factory=StoreAccount)
+    client_files: tuple[Path, Path] | None = None
 
 
 def open_store(address: StoreAddress, access: StoreAccess) -> KeyValueStore:
     """Return a store, which connects on first use; must be called in the event loop that uses it.
 
     Raises:
-        OSError: The file with CA certificates cannot be read.
+        OSError: A file with certificates or a key cannot be read.
     """
     match address.product:
         case "zookeeper":
@@ -320,22 +332,30 @@ def open_store(address: StoreAddress, access: StoreAccess) -> KeyValueStore:
 def _zookeeper(address: StoreAddress, access: StoreAccess) -> KeyValueStore:
     from services.recovery.integrations.publish.zookeeper import ZookeeperStore
 
-    return ZookeeperStore(str(address), ",".join(address.hosts), access.timeout)
+    return ZookeeperStore(str(address), ",".join(address.hosts), access.timeout, access.zookeeper_account)
 
 
 def _consul(address: StoreAddress, access: StoreAccess) -> KeyValueStore:
     from services.recovery.integrations.publish.consul import ConsulAgent, ConsulStore
 
     host, _, port = address.hosts[0].rpartition(":")
-    agent = ConsulAgent(host, int(port), address.tls, str(access.ca_file or ""), access.consul_token)
+    agent = ConsulAgent(
+        host, int(port), address.tls, str(access.ca_file or ""), access.client_files, access.consul_token
+    )
     return ConsulStore(str(address), agent, access.timeout)
 
 
 def _etcd_channel(address: StoreAddress, access: StoreAccess) -> grpc.aio.Channel:
     if not address.tls:
-        return open_channel(address.hosts[0], options=_NO_PINGS)
-    authorities = access.ca_file.read_bytes() if access.ca_file is not None else None
-    return grpc.aio.secure_channel(address.hosts[0], grpc.ssl_channel_credentials(authorities))
+        return open_channel(address.hosts[0], options=_ETCD_OPTIONS)
+
+    def open_one() -> grpc.aio.Channel:
+        authorities = read_pem(access.ca_file) if access.ca_file else read_system_authorities()
+        chain, key = map(read_pem, access.client_files) if access.client_files else (None, None)
+        credentials = grpc.ssl_channel_credentials(authorities or None, key, chain)
+        return open_tls_channel(address.hosts[0], credentials, _ETCD_OPTIONS)
+
+    return RenewingChannel([file for file in (access.ca_file, *(access.client_files or ())) if file], open_one)
 
 
 def system_resolver(timeout: timedelta, cache: AddressCache = ADDRESSES) -> Resolve:

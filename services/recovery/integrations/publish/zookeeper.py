@@ -1,7 +1,7 @@
 """ZooKeeper as a `KeyValueStore`: a write is one transaction (ZooKeeper 3.4 or later).
 
 The value of the alias itself is the data of a node, the others are its children. After a lost connection, the client
-looks for another server; until then every call fails immediately.
+looks for another server; until then every call fails immediately. If it finds none, the next call starts a new client.
 """
 
 from __future__ import annotations
@@ -12,14 +12,30 @@ from datetime import timedelta
 from typing import Any, Final
 
 from kazoo.client import KazooClient, TransactionRequest
-from kazoo.exceptions import KazooException, NodeExistsError, NoNodeError
+from kazoo.exceptions import (
+    BadVersionError,
+    KazooException,
+    NoAuthError,
+    NodeExistsError,
+    NoNodeError,
+    RolledBackError,
+    RuntimeInconsistency,
+)
 from kazoo.handlers.threading import KazooTimeoutError
+from kazoo.protocol.states import KeeperState
+from kazoo.security import CREATOR_ALL_ACL, READ_ACL_UNSAFE
 
 from services.recovery.integrations.publish.key_value_entries import ENDPOINT, TOKEN, StoredEntries, Write, key_of
-from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable
+from services.recovery.integrations.publish.ports import ClientThread, StoreAccount, StoreUnavailable
 
 _CONNECT_SHARE: Final = 0.8
 """Share of a call's timeout that the first connection may use."""
+_RECONNECTION: Final = {"max_tries": 3, "delay": 0.1}
+"""By default, kazoo doubles its pauses up to an hour. It also insists on its last transaction, which an ensemble that
+was restored from a backup never reaches."""
+_GIVEN_UP: Final = (KeeperState.CLOSED, KeeperState.AUTH_FAILED)
+_ROLLED_BACK: Final = (BadVersionError, NodeExistsError, NoNodeError, RolledBackError, RuntimeInconsistency)
+"""Results in a transaction that another writer has overtaken."""
 
 _quiet = logging.getLogger("services.recovery.integrations.publish.zookeeper.client")
 _quiet.setLevel(logging.CRITICAL)  # The publisher logs connection problems once; the client would log every attempt.
@@ -28,18 +44,22 @@ _quiet.setLevel(logging.CRITICAL)  # The publisher logs connection problems once
 class ZookeeperStore:
     """One ZooKeeper ensemble."""
 
-    def __init__(self, name: str, hosts: str, timeout: timedelta) -> None:
+    def __init__(self, name: str, hosts: str, timeout: timedelta, account: StoreAccount) -> None:
         """Create the client.
 
         Args:
             hosts: `host:port` of its members, separated by commas.
             timeout: Timeout of each call, including the connection.
+            account: A user of the scheme `digest`. Only it may change the nodes that it creates; all may read them.
         """
         self.name = name
         self._timeout_s = timeout.total_seconds()
         self._thread = ClientThread(name, timeout)
         self._hosts = hosts
+        self._account = account
         self._client: Any = None
+        self._password = ""
+        """The password with which the client has logged in."""
 
     async def read(self, key: str) -> StoredEntries:
         return await self._thread.run(lambda: self._read(key))
@@ -70,27 +90,22 @@ class ZookeeperStore:
                 if child is not None:
                     values[name] = _text(child[0])
         except (KazooException, KazooTimeoutError) as error:
-            raise self._unavailable(error) from None
+            raise self._unavailable(error, path) from None
         return StoredEntries(values, 0 if token is None else token[1].version + 1)
 
     def _write(self, key: str, write: Write) -> bool:
         client, path = self._connected(), f"/{key}"
         try:
             if ENDPOINT not in write.present:
-                self._make(client, path)
+                # Unlike `create`, this needs no permission for parents that exist. Without a token, readers ignore it.
+                self._answer(client.ensure_path_async(path))
             results = self._answer(_transaction(client, path, write).commit_async())
+            errors = [result for result in results if isinstance(result, Exception)]
+            if refusals := [error for error in errors if not isinstance(error, _ROLLED_BACK)]:
+                raise refusals[0]
         except (KazooException, KazooTimeoutError) as error:
-            raise self._unavailable(error) from None
-        return not any(isinstance(result, Exception) for result in results)
-
-    def _make(self, client: Any, path: str) -> None:
-        """Create a node and its parents; without a token, readers ignore it."""
-        for depth in range(2, path.count("/") + 2):
-            above = "/".join(path.split("/")[:depth])
-            try:
-                self._answer(client.create_async(above, b""))
-            except NodeExistsError:
-                continue
+            raise self._unavailable(error, path) from None
+        return not errors
 
     def _get(self, client: Any, path: str) -> tuple[bytes, Any] | None:
         try:
@@ -103,19 +118,37 @@ class ZookeeperStore:
         return result.get(block=True, timeout=self._timeout_s)
 
     def _connected(self) -> Any:
+        password = self._account.password()
+        if self._client is not None and (self._client.client_state in _GIVEN_UP or password != self._password):
+            former, self._client = self._client, None
+            _end(former)
         if self._client is None:
-            client = KazooClient(hosts=self._hosts, timeout=max(self._timeout_s, 2.0), logger=_quiet)
-            try:
-                client.start(timeout=self._timeout_s * _CONNECT_SHARE)
-            except KazooTimeoutError:
-                client.close()
-                raise StoreUnavailable(f"{self.name}: no member responds") from None
-            self._client = client
+            self._client, self._password = self._start_client(password), password
         if not self._client.connected:
             raise StoreUnavailable(f"{self.name}: the connection was lost; reconnecting")
         return self._client
 
-    def _unavailable(self, error: Exception) -> StoreUnavailable:
+    def _start_client(self, password: str) -> Any:
+        user = self._account.user
+        client = KazooClient(
+            hosts=self._hosts,
+            timeout=max(self._timeout_s, 2.0),
+            connection_retry=_RECONNECTION,
+            auth_data={("digest", f"{user}:{password}")} if user else None,
+            default_acl=[*CREATOR_ALL_ACL, *READ_ACL_UNSAFE] if user else None,
+            logger=_quiet,
+        )
+        try:
+            client.start(timeout=self._timeout_s * _CONNECT_SHARE)
+        except KazooTimeoutError:
+            client.close()
+            raise StoreUnavailable(f"{self.name}: no member responds") from None
+        return client
+
+    def _unavailable(self, error: Exception, path: str) -> StoreUnavailable:
+        if isinstance(error, NoAuthError):
+            remedy = "check its ACL, zookeeper_user and zookeeper_password_file"
+            return StoreUnavailable(f"{self.name}: no permission for {path}; {remedy}")
         return StoreUnavailable(f"{self.name}: {type(error).__name__}: {error}".rstrip(": "))
 
 
