@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import csv
 import itertools
+import os
 import selectors
 import signal
 import socket
@@ -32,7 +33,12 @@ _PAUSE_S: Final = 0.002
 
 
 def haproxy_program(source: PackageSource = SOURCE) -> tuple[str, ...]:
-    """Return the start of a command line that runs HAProxy, which is installed if necessary."""
+    """Return the start of a command line that runs HAProxy, which is installed if necessary.
+
+    `PRIMACY_LAB_HAPROXY` may have the path of a program that replaces `SOURCE`, for versions that Debian lacks.
+    """
+    if source is SOURCE and (program := os.environ.get("PRIMACY_LAB_HAPROXY")):
+        return (program,)
     return loaded(find_program(source), Path("usr/sbin/haproxy"))
 
 

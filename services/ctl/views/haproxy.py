@@ -147,6 +147,9 @@ global{user}
     setenv PRIMACY_STATE_FILE {state_file}
     # The script must not be interrupted while it changes servers.
     tune.lua.forced-yield 1000000
+    .if version_atleast(3.1)
+    tune.lua.bool-sample-conversion normal
+    .endif
     default-path config
     lua-load {script}
     default-path current
@@ -176,6 +179,10 @@ listen primacy_gateways
     http-request return status 200 content-type text/plain lf-string %pid if {{ path {process_path} }}{lookups}
     http-request deny unless {{ path_beg /routes/ }}
     use-server %[req.hdr(primacy-gateway)] if TRUE
+    .if version_atleast(3.3)
+    # HAProxy would demand the script's Host header, `localhost`, in the certificate of each gateway.
+    default-server no-sni-auto
+    .endif
 {servers}
 """
 
