@@ -17,7 +17,7 @@ from services.consensus.ports import StoreError, StoreLost, StoreRefused
 from services.shared.mysql.read_only import parse_switch
 from services.shared.topology.identity import mariadb_server_uuid
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import FLUSHING_AT_COMMIT
+from services.shared.topology.server import is_flushing_each_commit
 
 T = TypeVar("T")
 
@@ -53,7 +53,7 @@ _NEWEST_SNAPSHOT: Final = (
 )
 _VARIABLES: Final = (
     "SHOW VARIABLES WHERE Variable_name IN ('read_only', 'wsrep_on', 'group_replication_group_name', 'server_uuid',"
-    " 'server_id', 'innodb_flush_log_at_trx_commit')"
+    " 'server_id', 'innodb_flush_log_at_trx_commit', 'sync_binlog', 'log_bin')"
 )
 _LOST_RACE: Final = frozenset({1062, 1213, 3101})
 """A duplicate key, and a failed certification in Galera or in Group Replication."""
@@ -137,9 +137,12 @@ class BackendTables:
             except StoreError:
                 if not remaining:
                     raise
-        flush = int(variables["innodb_flush_log_at_trx_commit"])
-        if flush not in FLUSHING_AT_COMMIT and not _is_synchronous(variables):
-            raise StoreRefused(f"{self._servers[0]} can lose commits: innodb_flush_log_at_trx_commit is {flush}")
+        flush, sync = int(variables["innodb_flush_log_at_trx_commit"]), int(variables["sync_binlog"])
+        logs = parse_switch(variables["log_bin"]) is not False
+        if not is_flushing_each_commit(flush, sync, logs=logs) and not _is_synchronous(variables):
+            settings = f"innodb_flush_log_at_trx_commit is {flush}" + (f", and sync_binlog is {sync}" if logs else "")
+            remedy = "Set both to 1" if logs else "Set it to 1"
+            raise StoreRefused(f"{self._servers[0]} can lose commits in a power cut: {settings}. {remedy}")
         if self._run("SELECT id FROM primacy_lease", ignored={_NO_TABLE}):
             raise StoreRefused(f"{self._url} has the data of another group: use an empty schema")
         self.run_in_bulk(BackendTables._create_tables)

@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from services.consensus.ports import StoreBroken, StoreBusy, StoreError, StoreFull, StoreLost, StoreRefused
 from services.consensus.store.database import Backend
 from services.shared.mysql.read_only import parse_switch
-from services.shared.topology.server import FLUSHING_AT_COMMIT
+from services.shared.topology.server import is_flushing_each_commit
 
 _FULL: Final = frozenset({1021, 1114, 3})
 _BUSY: Final = frozenset({1205, 1213})
@@ -72,7 +72,7 @@ class MySqlBackend(Backend):
                 "SELECT @@innodb_flush_log_at_trx_commit, @@log_bin AND @@sql_log_bin, @@sync_binlog, @@read_only"
             )
             flush, log_bin, sync, read_only = cursor.fetchone()
-        if flush not in FLUSHING_AT_COMMIT or (log_bin and sync != 1):
+        if not is_flushing_each_commit(flush, sync, logs=bool(log_bin)):
             raise StoreRefused(
                 f"{self._where}: innodb_flush_log_at_trx_commit is {flush}, sync_binlog is {sync}: not durable"
             )

@@ -18,6 +18,15 @@ FLUSHING_AT_COMMIT: Final = (1, 3)
 """The durable values of `innodb_flush_log_at_trx_commit`. MariaDB's 3 flushes once more than 1."""
 
 
+def is_flushing_each_commit(flush_log_at_commit: int | None, sync_binlog: int | None, *, logs: bool = True) -> bool:
+    """Return whether these settings keep every commit through a power cut. A value that was not read does not.
+
+    Args:
+        logs: The commits go to a binary log. Crash recovery then rolls back a transaction that this log has lost.
+    """
+    return flush_log_at_commit in FLUSHING_AT_COMMIT and (sync_binlog == 1 or not logs)
+
+
 class Flavor(enum.Enum):
     """Family of a server; GTID sets of different flavors cannot be compared."""
 

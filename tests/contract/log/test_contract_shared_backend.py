@@ -178,6 +178,7 @@ async def test_new_group_refuses_an_unfit_backend(backend: Backend, tmp_path: Pa
     for variable, value, usual, problem in (
         ("read_only", 1, 0, "is read-only"),
         ("innodb_flush_log_at_trx_commit", 2, 1, "can lose commits"),
+        ("sync_binlog", 0, 1, "sync_binlog is 0"),
     ):
         await server.execute(f"SET GLOBAL {variable} = {value}")
         try:
