@@ -187,7 +187,7 @@ async def _up(fleet: Fleet, count: int, checkout: Path) -> AsyncIterator[_Nodes]
             *(f"--nodes={count}", f"--data={options.data}", f"--base-port={options.base_port}"),
             *(f"--mysql-user={account.user}", f"--mysql-password-file={account.password_file(directory)}"),
             *(f"--reader-user={reader.user}", f"--reader-password-file={reader.password_file(directory)}"),
-            f"--seed={fleet.primary.endpoint}",
+            *(f"--seed={fleet.primary.endpoint}", "--policy=act"),
         )
         process = ServerProcess(command, directory=directory)
         nodes = [SuiteNode(str(address), address, {}) for address in nodes_of(options)]

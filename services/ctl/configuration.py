@@ -46,6 +46,15 @@ HIDDEN: Final = "(hidden)"
 _WRITTEN_FILES: Final = ("acknowledged_file",)
 
 
+def configured_mode(environ: Mapping[str, str]) -> str:
+    """Return `recovery.policy` as the file or a variable sets it; "" if neither does, or the file cannot be parsed."""
+    try:
+        given = Sources(RecoverySettings, environ).given.get("policy")
+    except InvalidSettings:  # The services report that when they start.
+        return ""
+    return "" if given is None else str(given.value)
+
+
 def mistakes(environ: Mapping[str, str]) -> list[ConfigError]:
     """Return what would stop a service from starting, each mistake once."""
     found: dict[tuple[str, str], ConfigError] = {}

@@ -30,6 +30,7 @@ from services.gateway.settings import GatewaySettings
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.values import is_loopback
 from services.shared.runtime.rpc import status
+from services.shared.runtime.rpc.authorization import RoleMissing
 from services.shared.runtime.rpc.trust_source import TrustSource
 from services.shared.runtime.security.callers import Caller, CallerCredentials
 from services.shared.runtime.security.identification import ANONYMOUS, Identity, LoopbackIdentities
@@ -124,6 +125,8 @@ class Authentication:
         except TrustOutdated as error:
             raise Unauthenticated(str(error), 503) from None
         self._wrong_tokens.note_right(digest)
+        if caller.role is Role.REFUSED:
+            raise Unauthenticated(str(RoleMissing(caller.name, "this request", caller.role.word, Role.VIEWER.word)))
         if caller.role is Role.AGENT:
             raise Unauthenticated(f"the access of {caller.name} is that of an agent, which reads nothing")
         return caller

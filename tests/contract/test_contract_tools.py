@@ -274,18 +274,18 @@ async def assert_refused(call: Awaitable[Any], role: str) -> None:
 
 
 @needs_root
-async def test_neither_the_off_switch_nor_a_switchover_is_open_to_another_unix_user(staging: Staging) -> None:
+async def test_nothing_is_open_to_another_unix_user(staging: Staging) -> None:
     target = staging.replicas[0]
     for node in (staging.leader, staging.followers[0]):
         async with relay_of(NOBODY, node.consensus) as endpoint, open_channel(endpoint) as channel:
             group = consensus_pb2_grpc.GroupServiceStub(channel)
-            assert (await group.GetStatus(consensus_pb2.GetStatusRequest())).leader.name
+            await assert_refused(group.GetStatus(consensus_pb2.GetStatusRequest()), "viewer")
             registry = registry_pb2_grpc.RegistryServiceStub(channel)
             off = registry_pb2.SetSettingRequest(name="recoveries", value="off", reason="attack")
             await assert_refused(registry.SetSetting(off), "admin")
         async with relay_of(NOBODY, node.recovery) as endpoint, open_channel(endpoint) as channel:
             recovery = recovery_pb2_grpc.RecoveryServiceStub(channel)
-            assert (await recovery.ListBlockers(recovery_pb2.ListBlockersRequest())).ByteSize() >= 0
+            await assert_refused(recovery.ListBlockers(recovery_pb2.ListBlockersRequest()), "viewer")
             switchover = recovery_pb2.StartSwitchoverRequest(
                 cluster=staging.primary, successor=target, validate_only=True
             )
@@ -301,5 +301,7 @@ async def test_no_public_port_has_an_internal_service_for_a_caller_that_is_not_a
             raw: Any = channel
             codes = {method: await raw.unary_unary(method)(b"", timeout=30).code() for method in internal}
             assert codes == dict.fromkeys(internal, grpc.StatusCode.UNIMPLEMENTED)
+        async with open_channel(listener) as channel:
+            raw = channel
             statuses = await raw.unary_unary(f"/{HEALTH}/List")(b"", timeout=30)
             assert [service for service in INTERNAL_SERVICES if service.encode() in statuses] == []

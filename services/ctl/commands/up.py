@@ -23,7 +23,7 @@ from services.ctl.arguments import parse_instance
 from services.ctl.client import RECOVERY, Suite, load_ctl_settings
 from services.ctl.commands.recoveries import ended
 from services.ctl.commands.setup import file_errors
-from services.ctl.configuration import mistakes
+from services.ctl.configuration import configured_mode, mistakes
 from services.ctl.failure import CtlError, Exit
 from services.ctl.node_files import NodeFiles
 from services.ctl.session import Output, command
@@ -52,6 +52,7 @@ from services.ctl.views.recoveries import recoveries_lines
 from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, LAST_OFFSET, NodeAddress, Service
 from services.shared.runtime.config.settings import load_settings
 from services.shared.runtime.config.values import CONFIG_VARIABLE, EXIT_CONFIG, config_path
+from services.shared.runtime.security.identification import local_users
 from services.shared.runtime.service import Serve, ServiceFailed
 
 
@@ -100,16 +101,21 @@ def up(
         Path | None,
         typer.Option(envvar="PRIMACY_READER_PASSWORD_FILE", help="File with the password of --reader-user."),
     ] = None,
-    policy: Annotated[Policy | None, typer.Option(help="act: recover automatically; observe: only report.")] = None,
+    policy: Annotated[
+        Policy | None, typer.Option(help="act: recover automatically; observe: only report. [default: observe]")
+    ] = None,
 ) -> None:
     """Run a node on this machine, or several: --nodes 3.
+
+    It changes no server unless you add --policy act. It serves only your Unix user and root.
 
     A node is one process with all five services and SQLite stores; nothing else needs to be installed. Prints the
     address of the web console, and a line for each recovery. Restarts a node if a service fails, writes logs to the
     data directory, and stops everything on Ctrl-C. Other settings of the services are taken from the environment
     (PRIMACY_DISCOVERY_POLL=1s), or in a file that PRIMACY_CONFIG names. Exits if they are invalid.
 
-    After `primacy init` or `primacy join`, and without options, it runs that node in place of systemd.
+    After `primacy init` or `primacy join`, and without options, it runs that node in place of systemd, with that
+    node's settings.
     """
     options = SuiteOptions(
         data=(data or default_data()).expanduser().absolute(),
@@ -152,7 +158,7 @@ def _run_node(files: NodeFiles, output: Output[UpEvent]) -> bool:
         service_spec(settings.node, settings.address, service, files.data_dir / "logs", {}) for service in START_ORDER
     ]
     check_ports(specs, "if this node is already running, `primacy status` shows it")
-    return _run((settings.address,), specs, output)
+    return _run((settings.address,), specs, configured_mode(os.environ) or Policy.ACT.value, output)
 
 
 def _run_local_group(options: SuiteOptions, output: Output[UpEvent]) -> bool:
@@ -162,25 +168,42 @@ def _run_local_group(options: SuiteOptions, output: Output[UpEvent]) -> bool:
         os.environ.setdefault("PRIMACY_CONSENSUS_PROFILE", "wan")
     check_password_file("--mysql-password-file", options.mysql_password_file)
     check_password_file("--reader-password-file", options.reader_password_file)
+    _check_local_users()
+    options = replace(options, policy=options.policy or configured_mode(os.environ) or Policy.OBSERVE.value)
     with claimed(options):
         specs = suite_services(options)
         check_ports(specs)
         check_shape(options)
-        return _run(nodes_of(options), specs, output)
+        return _run(nodes_of(options), specs, options.policy, output)
+
+
+def _check_local_users() -> None:
+    """Raise `CtlError` if the services could not tell their owner from the other users of this machine."""
+    settings = load_ctl_settings()
+    if settings is not None and (settings.tls_enabled or settings.allow_plaintext):
+        return
+    try:
+        local_users()
+    except OSError as error:
+        raise CtlError(
+            f"every user of this machine could control the node, because {error}; "
+            "set a node up with `primacy init`, or accept that with PRIMACY_ALL_ALLOW_PLAINTEXT=true",
+            Exit.REFUSED,
+        ) from None
 
 
 def _absolute(path: Path | None) -> Path | None:
     return None if path is None else path.expanduser().absolute()
 
 
-def _run(addresses: Sequence[NodeAddress], specs: Sequence[ServiceSpec], output: Output[UpEvent]) -> bool:
+def _run(addresses: Sequence[NodeAddress], specs: Sequence[ServiceSpec], mode: str, output: Output[UpEvent]) -> bool:
     """Run one node in this process, or several as its children; return False if one could not start."""
     nodes, suite = node_specs(specs), Suite(addresses, _CALL_TIMEOUT_S, load_ctl_settings())
     if len(nodes) > 1:
-        has_started = asyncio.run(_supervise(nodes, suite, output))
+        has_started = asyncio.run(_supervise(nodes, suite, mode, output))
     else:
         has_started = True
-        _OwnNode(nodes[0], suite, output).run()
+        _OwnNode(nodes[0], suite, mode, output).run()
     _print_stopped(output)
     return has_started
 
@@ -196,9 +219,10 @@ def _print_stopped(output: Output[UpEvent]) -> None:
 class _OwnNode:
     """A node in this process. After the failure of a service, the process replaces itself with the same command."""
 
-    def __init__(self, node: NodeSpec, suite: Suite, output: Output[UpEvent]) -> None:
+    def __init__(self, node: NodeSpec, suite: Suite, mode: str, output: Output[UpEvent]) -> None:
         self._node = node
         self._suite = suite
+        self._mode = mode
         self._output = output
         self._backoff = Backoff(int(os.environ.pop(_CRASHES_VARIABLE, "0")))
         self._environment = dict(os.environ)
@@ -217,7 +241,7 @@ class _OwnNode:
     async def _serve(self, services: Mapping[Service, Serve]) -> None:
         stop_signal(self._stop, hurry=lambda: self._exit(Exit.OK))
         listening = partial(announce, self._node, os.getpid(), partial(_print_event, self._output))
-        printing = asyncio.create_task(_print_progress(listening, self._suite, self._output))
+        printing = asyncio.create_task(_print_progress(listening, self._suite, self._mode, self._output))
         serving = asyncio.create_task(serve_all(services, self._stop, self._fail))
         await self._stop.wait()
         printing.cancel()
@@ -247,12 +271,12 @@ class _OwnNode:
         os._exit(code)
 
 
-async def _supervise(nodes: Sequence[NodeSpec], suite: Suite, output: Output[UpEvent]) -> bool:
+async def _supervise(nodes: Sequence[NodeSpec], suite: Suite, mode: str, output: Output[UpEvent]) -> bool:
     supervisor = Supervisor(nodes, partial(_print_event, output))
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         loop.add_signal_handler(number, supervisor.stop)
-    printing = asyncio.create_task(_print_progress(supervisor.all_listen, suite, output))
+    printing = asyncio.create_task(_print_progress(supervisor.all_listen, suite, mode, output))
     try:
         return await supervisor.run()
     finally:
@@ -260,12 +284,14 @@ async def _supervise(nodes: Sequence[NodeSpec], suite: Suite, output: Output[UpE
         await asyncio.wait([printing])
 
 
-async def _print_progress(all_listen: Callable[[], Awaitable[None]], suite: Suite, output: Output[UpEvent]) -> None:
+async def _print_progress(
+    all_listen: Callable[[], Awaitable[None]], suite: Suite, mode: str, output: Output[UpEvent]
+) -> None:
     """Print how to use the nodes once they listen, then each recovery when it has ended; runs until cancelled."""
     request = recovery_pb2.ListRecoveriesRequest(page_size=_RECENT_RECOVERIES)
     request.since_time.GetCurrentTime()
     await all_listen()
-    _print_ready(suite, output)
+    _print_ready(suite, mode, output)
     listing = RECOVERY.call(lambda stub: stub.ListRecoveries, request)
     printed_ids: set[str] = set()
     async with suite:
@@ -283,7 +309,7 @@ async def _print_progress(all_listen: Callable[[], Awaitable[None]], suite: Suit
             await asyncio.sleep(_POLL_S)
 
 
-def _print_ready(suite: Suite, output: Output[UpEvent]) -> None:
+def _print_ready(suite: Suite, mode: str, output: Output[UpEvent]) -> None:
     nodes = ",".join(map(str, suite.nodes))
     scheme = "https" if suite.settings is not None and suite.settings.tls_enabled else "http"
     console = f"{scheme}://{suite.nodes[0].endpoint(Service.GATEWAY)}/"
@@ -291,5 +317,6 @@ def _print_ready(suite: Suite, output: Output[UpEvent]) -> None:
         line(good("all services listen"), "; Ctrl-C stops them"),
         line("web console:  ", strong(console)),
         line("command line: ", strong(f"primacy status --nodes {nodes}")),
+        line("mode:         ", strong(mode), "" if mode == Policy.ACT else "; no failover, and no server is changed"),
     ]
-    output.show(lines, {"event": "ready", "nodes": nodes, "console": console})
+    output.show(lines, {"event": "ready", "nodes": nodes, "console": console, "mode": mode})

@@ -143,7 +143,7 @@ def _log_hint(event: Event) -> str:
 
 
 class UpEvent(TypedDict, total=False):
-    """One line for each event. `ready` has `nodes` and `console`, `recovery` has `recovery`, `stopped` has no more.
+    """One line per event. `ready` has `nodes`, `console` and `mode`, `recovery` has `recovery`, `stopped` no more.
 
     The events of a node have all other fields; `service` and `listen` are empty if the failed service is not known.
     """
@@ -159,6 +159,7 @@ class UpEvent(TypedDict, total=False):
     last_words: str
     nodes: str
     console: str
+    mode: str
     recovery: recovery_pb2.Recovery
 
 

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import os
+import re
 import resource
 import sys
 from collections.abc import AsyncIterator
@@ -13,11 +14,15 @@ from pathlib import Path
 from typing import Any
 
 import psutil
+import pytest
 
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.suite import free_base_port
 from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.security.identification import user_name
+from tests.support.http import fetch
+from tests.support.other_user import NOBODY, needs_root, relay_of
 
 
 class Up:
@@ -39,11 +44,11 @@ class Up:
 
 
 @contextlib.asynccontextmanager
-async def up(data: Path, base_port: int, **settings: str) -> AsyncIterator[Up]:
+async def up(data: Path, base_port: int, *options: str, **settings: str) -> AsyncIterator[Up]:
     """Run one node; whatever happens, end it."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "services.ctl", "up", "--data", str(data)),
-        *("--base-port", str(base_port), "--output", "json"),
+        *("--base-port", str(base_port), "--output", "json", *options),
         env={**os.environ, "PRIMACY_CONSENSUS_ALLOW_VOLATILE_STORE": "true", **settings},
         stdout=asyncio.subprocess.PIPE,
     )
@@ -77,6 +82,44 @@ async def test_node_is_one_process_whose_services_stop_in_order(tmp_path: Path) 
     stops = [(line["service"], line["event"]) for line in _log(tmp_path) if line["event"].endswith(".stopped")]
     assert stops == [(name, f"{name}.stopped") for name in ("gateway", "recovery", "analysis", "consensus")]
     assert {line["service"] for line in _log(tmp_path)} == {service.label for service in Service}
+
+
+@pytest.mark.parametrize(
+    ("options", "settings", "mode"),
+    [((), {}, "observe"), (("--policy", "act"), {}, "act"), ((), {"PRIMACY_RECOVERY_POLICY": "act"}, "act")],
+    ids=["default", "option", "variable"],
+)
+async def test_node_only_observes_unless_told_otherwise(
+    tmp_path: Path, options: tuple[str, ...], settings: dict[str, str], mode: str
+) -> None:
+    async with up(tmp_path, free_base_port(2), *options, **settings) as node:
+        await eventually(lambda: node.said("ready"), within=120, message=lambda: node.events)
+        await eventually(lambda: _is_logged(tmp_path, "recovery.serving"), within=60)
+
+    assert [line["policy"] for line in _log(tmp_path) if line["event"] == "recovery.serving"] == [mode]
+    assert node.said("ready")[0]["mode"] == mode
+
+
+@needs_root
+async def test_node_serves_another_user_only_with_a_role(tmp_path: Path) -> None:
+    base_port = free_base_port(2)
+    nodes = f"127.0.0.1:{base_port}"
+    async with up(tmp_path, base_port) as node, relay_of(NOBODY, f"127.0.0.1:{base_port + 5}") as theirs:
+        await eventually(lambda: node.said("ready"), within=120, message=lambda: node.events)
+        await eventually(lambda: _leads(nodes), within=60)
+
+        async def reading(port: int, status: int) -> bool:
+            return (await fetch(port, "/api/clusters")).status == status
+
+        their_port = int(theirs.rpartition(":")[2])
+        await eventually(lambda: reading(base_port + 5, 200), within=30)
+        refused = await fetch(their_port, "/api/clusters")
+        assert refused.status == 401
+        (command,) = re.findall("`primacy (.*)`", refused.json["Message"])
+        assert command == f"access role set unix:{user_name(NOBODY)} viewer"
+
+        assert (await primacy(*command.split(), "--nodes", nodes)).code == 0
+        await eventually(lambda: reading(their_port, 200), within=30)
 
 
 async def test_node_restarts_as_a_whole_when_a_service_fails(tmp_path: Path) -> None:

@@ -181,7 +181,7 @@ def advise_allowing_changes(policy: Policy, registry: Registry) -> Advice:
     if policy.is_shared_backend:
         return by_hand("move the shared backend to a database that primacy does not manage")
     if (scope := policy.scope_of("mode")) is None:
-        return by_hand("recovery.policy = act allows recoveries by this node")
+        return by_hand("start the node with recovery.policy = act (`primacy up --policy act`) to allow recoveries")
     request = advised.set_policy(scope, _get_scope_name(scope, registry) or "fleet", mode=Mode.ACT)
     return Advice.of(request.that("allows recoveries"))
 

@@ -52,7 +52,8 @@ class RoleMissing(DomainError):
     required: str
 
     def __str__(self) -> str:
-        return f"{self.method} needs the role {self.required}, and {self.caller} has {self.role}: {self._remedy()}"
+        role = "none" if self.role == Role.REFUSED.word else self.role
+        return f"{self.method} needs the role {self.required}, and {self.caller} has {role}: {self._remedy()}"
 
     def _remedy(self) -> str:
         if self.caller == UNKNOWN.name:

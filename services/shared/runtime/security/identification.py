@@ -162,6 +162,10 @@ class Identity:
     certificate: bytes | None = None
     chain: bytes = b""
 
+    @property
+    def is_unix_user(self) -> bool:
+        return self.name.startswith("unix:")
+
 
 ANONYMOUS: Final = Identity("anonymous", own=True)
 UNKNOWN: Final = Identity("unix:?")

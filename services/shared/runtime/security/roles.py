@@ -30,9 +30,9 @@ class Role(enum.IntEnum):
     AGENT = -1
     """The agent of a database host. It reports on the servers at the names in its certificate, and reads nothing."""
     REFUSED = 0
-    """The credentials of the caller are not accepted."""
+    """The credentials of the caller are not accepted, or it is a Unix user without a role."""
     VIEWER = 1
-    """Reads everything. A caller without a role has this one."""
+    """Reads everything. A certificate without a role has this one."""
     OPERATOR = 2
     """Changes topologies: switchover, failover, downtimes, promotion rules, names."""
     ADMIN = 3

@@ -120,6 +120,10 @@ class Trust:
             return Caller(name, credentials.address, Role.AGENT)
         if Grant(Role.ROUTER) in grants:
             return Caller(name, credentials.address, Role.VIEWER)
+        if not grants and identity.is_unix_user:  # Unlike a certificate, an account on the host is no invitation.
+            if not self._is_known:
+                raise TrustOutdated
+            return Caller(name, credentials.address, Role.REFUSED)
         role = max((grant.role for grant in grants if not grant.clusters), default=Role.VIEWER)
         return Caller(name, credentials.address, role, tuple(grant.clusters for grant in grants if grant.clusters))
 

@@ -1,4 +1,4 @@
-"""Who makes a call, on loopback: the kernel names the Unix user, and another one may only read."""
+"""Who makes a call, on loopback: the kernel names the Unix user, and another one needs a role."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import grpc
 import pytest
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 
+from lab.nodes.certificates import trust_of, trust_state
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.rpc.grpc_server import GrpcServer
@@ -48,13 +49,15 @@ async def call(endpoint: str, metadata: tuple[tuple[str, bytes], ...] = ()) -> N
 
 @needs_root
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]", "localhost"])
-async def test_another_user_of_the_host_may_only_read(host: str) -> None:
-    service = Discovery()  # type: ignore[abstract]
-    server = GrpcServer(ServiceSettings(), "discovery.primacy", {}, ["primacy.discovery.v1.DiscoveryService"])
+@pytest.mark.parametrize("is_viewer", [False, True])
+async def test_another_user_of_the_host_has_only_the_role_that_it_was_given(host: str, is_viewer: bool) -> None:
+    service, settings = Discovery(), ServiceSettings()  # type: ignore[abstract]
+    own, other = f"unix:{user_name(0)}", f"unix:{user_name(NOBODY)}"
+    trust = trust_of(settings, trust_state({other: "viewer"} if is_viewer else {}))
+    server = GrpcServer(settings, "discovery.primacy", {}, ["primacy.discovery.v1.DiscoveryService"], trust=trust)
     discovery_pb2_grpc.add_DiscoveryServiceServicer_to_server(service, server.grpc)
     endpoint = f"{host}:{server.listen(f'{host}:0')}"
     await server.start()
-    own, other = f"unix:{user_name(0)}", f"unix:{user_name(NOBODY)}"
     try:
         await call(endpoint)
         assert [(caller.name, caller.role) for caller in service.callers] == [(own, Role.NODE)] * 2
@@ -68,7 +71,7 @@ async def test_another_user_of_the_host_may_only_read(host: str) -> None:
             "ROLE_MISSING",
             other,
         )
-        assert [(caller.name, caller.role) for caller in service.callers] == [(other, Role.VIEWER)]
+        assert [(caller.name, caller.role) for caller in service.callers] == [(other, Role.VIEWER)] * is_viewer
         service.callers.clear()
         await call(endpoint, ((FORWARDED_CALLER, ANN.serialise()),))
         assert service.callers == [ANN] * 2
