@@ -95,7 +95,7 @@ _REASONS: Final = (
     ),
     (".*LostInstancesDowntime.*", "a lost replica has the role `left` until it rejoins, and no downtime"),
     ("ClusterNameToAlias", "use `primacy cluster name set`, or the group cluster_alias of discovery.host_pattern"),
-    (".*SemiSync.*", "choose a durability with `primacy policy set`"),
+    (".*SemiSync.*", "primacy manages semi-sync, and is strict by default; see `primacy policy set --durability`"),
     ("(Apply|Delay).*Promotion.*|MasterFailoverDetach.*|UseSuperReadOnly", "primacy always does this"),
     ("DiscoverBy.*|DiscoveryIgnoreMaster.*", "replicas and sources are followed within discovery.allow_instances"),
     (".*(Resolve|Unresolve).*", "servers keep the name under which they were found; set report_host"),
@@ -174,7 +174,9 @@ def translate(content: Mapping[str, Any]) -> Translation:
         _lines({"metrics_exporter": graphite and f"graphite://{_with_port(graphite, 2003)}"}),
         f"\n[mysql]\n{_lines(_mysql(source))}",
         f"\n[discovery]\n{_lines(_discovery(source))}",
-        f'\n[recovery]\npolicy = "advise"  # Remove this line at the switch.\n{_lines(stores, _AT_THE_SWITCH)}',
+        "\n[recovery]\n",
+        "# After the switch, each commit waits for a replica, unless the policy sets another durability.\n",
+        f'policy = "advise"  # Remove this line at the switch.\n{_lines(stores, _AT_THE_SWITCH)}',
         *_hooks(source),
     )
     commands = [shlex.join(("primacy", *words, *_REASON)) for words in (*_policies(source), *_group_settings(source))]
@@ -199,9 +201,10 @@ def _mysql(source: _Source) -> dict[str, object]:
     }
     if unverified and files.pop("tls_ca_file"):
         source.skip("MySQLTopologySSLCAFile", "orchestrator does not verify with it; consider mysql.tls_ca_file")
-    if always or mixed or any(files.values()):
-        values |= {"tls": "required" if always else "preferred", **files}
-    return values
+    if not always and mixed is False and not any(files.values()):  # Without that key, orchestrator uses TLS.
+        source.skip("MySQLTopologyUseMixedTLS", 'it became mysql.tls = "off"; remove that line to encrypt passwords')
+        return values | {"tls": "off"}
+    return values | {"tls": "required" if always else "preferred", **files}
 
 
 def _discovery(source: _Source) -> dict[str, object]:

@@ -141,3 +141,25 @@ def test_intermediates_are_repaired_where_the_primary_is_only_watched(filters: l
     commands = [command for command in translate(old).commands if "--repair-intermediates" in command]
     assert len(commands) == 1
     assert f"policy set {scope} " in commands[0]
+
+
+@pytest.mark.parametrize(
+    ("old", "mode"),
+    [
+        ({}, "preferred"),
+        ({"MySQLTopologyUseMutualTLS": False, "MySQLTopologySSLCAFile": ""}, "preferred"),
+        ({"MySQLTopologyUseMixedTLS": None}, "preferred"),
+        ({"MySQLTopologyUseMixedTLS": "false"}, "preferred"),
+        ({"MySQLTopologyUseMutualTLS": True, "MySQLTopologyUseMixedTLS": False}, "required"),
+        ({"mysqltopologyusemixedtls": False}, "off"),
+    ],
+)
+def test_tls_is_off_only_if_the_file_says_so(old: dict[str, object], mode: str) -> None:
+    assert tomllib.loads(translate(old).toml)["mysql"].get("tls") == mode
+
+
+def test_default_durability_is_kept_and_explained() -> None:
+    translation = translate({"RecoverMasterClusterFilters": ["*"], "EnforceExactSemiSyncReplicas": False})
+    assert translation.commands == ["primacy policy set fleet --mode act --reason 'from orchestrator'"]
+    assert "by default" in translation.skipped["EnforceExactSemiSyncReplicas"]
+    assert "each commit waits for a replica" in translation.toml
