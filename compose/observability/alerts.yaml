@@ -1,17 +1,18 @@
 # Alerts display the verdict of docs/reference/health.md: 0 healthy, 1 pending, 2 unknown, 3 warning, 4 critical.
 # docs/how-to/alerts.md says what to do, and how to set the addresses in the links.
+# Each group of nodes needs its own `job`. Other labels of targets, such as a site or a pod, may differ between nodes.
 groups:
   - name: primacy-verdict
     rules:
       # The leader's verdict counts, so that a node that is cut off raises no alert about clusters.
       - record: primacy:cluster_verdict
         expr: >-
-          max without (instance) (primacy_recovery_cluster_verdict and on (job, instance) primacy_recovery_leader == 1)
-          or max without (instance) (primacy_recovery_cluster_verdict)
+          max by (job, cluster, cluster_id) (primacy_recovery_cluster_verdict and on (job, instance) primacy_recovery_leader == 1)
+          or max by (job, cluster, cluster_id) (primacy_recovery_cluster_verdict)
       - record: primacy:group_verdict
         expr: >-
-          max without (instance) (primacy_recovery_group_verdict and on (job, instance) primacy_recovery_leader == 1)
-          or max without (instance) (primacy_recovery_group_verdict)
+          max by (job) (primacy_recovery_group_verdict and on (job, instance) primacy_recovery_leader == 1)
+          or max by (job) (primacy_recovery_group_verdict)
       - alert: PrimacyClusterCritical
         expr: primacy:cluster_verdict == 4
         for: 15s
@@ -26,7 +27,8 @@ groups:
       - alert: PrimacyClusterUnhealthy
         expr: >-
           (primacy:cluster_verdict > 1 < 4) unless
-          count without (instance) (primacy_recovery_cluster_explained) == count without (instance) (primacy_recovery_cluster_verdict > 1)
+          count by (job, cluster, cluster_id) (primacy_recovery_cluster_explained)
+          == count by (job, cluster, cluster_id) (primacy_recovery_cluster_verdict > 1)
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -37,7 +39,7 @@ groups:
       # It also fires during a drain, which the verdict accepts.
       - alert: PrimacyClusterDegraded
         expr: >-
-          max without (instance) (primacy_recovery_degraded_seconds and on (job, instance) primacy_recovery_leader == 1) > 900
+          max by (job, cluster, cluster_id) (primacy_recovery_degraded_seconds and on (job, instance) primacy_recovery_leader == 1) > 900
         labels: {severity: warning}
         annotations:
           summary: "Writes to cluster {{ $labels.cluster }} have had only one copy for {{ $value | humanizeDuration }}."

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import json
+import re
 from pathlib import Path
 from typing import Final
 
 import pytest
 
 from lab.nodes.forked import REPOSITORY
-from tests.support.alert_rules import RULES, Case, alerts, check_alerts, promtool
+from tests.support.alert_rules import DASHBOARDS, RULES, Case, alerts, check_alerts, promtool
 
 SHOP: Final = 'cluster="shop",cluster_id="c1"'
 
@@ -38,6 +40,7 @@ CASES: Final[dict[str, Case]] = {
         [("PrimacyClusterDegraded", "shop")],
     ),
     "no quorum": (CUT_OFF, [("PrimacyGroupCritical", "")]),
+    "no quorum on two nodes": (CUT_OFF | node("n1", group=4, shop=3, explained=True), [("PrimacyGroupCritical", "")]),
     "no node": ({"up": "0"}, [("PrimacyNoVerdict", "")]),
 }
 
@@ -45,6 +48,28 @@ CASES: Final[dict[str, Case]] = {
 def test_one_outage_raises_one_alert(tmp_path: Path) -> None:
     promtool("check", "rules", str(RULES))
     check_alerts(tmp_path, list(CASES.values()))
+
+
+def test_labels_of_the_targets_change_no_alert(tmp_path: Path) -> None:
+    def labelled(series: str) -> str:
+        return re.sub(r'instance="(\w+)"', r'instance="\1",job="primacy",site="site-\1",pod="pod-\1"', series)
+
+    cases = [({labelled(name): value for name, value in series.items()}, firing) for series, firing in CASES.values()]
+    check_alerts(tmp_path, cases)
+
+
+def test_leader_of_one_job_does_not_speak_for_the_group_of_another(tmp_path: Path) -> None:
+    jobs = {"eu": node("n1", leads=True), "us": CUT_OFF}
+    series = {name.replace("{", f'{{job="{job}",'): value for job in jobs for name, value in jobs[job].items()}
+    check_alerts(tmp_path, [(series, [("PrimacyGroupCritical", "")])])
+
+
+@pytest.mark.parametrize("file", sorted(DASHBOARDS.glob("*.json")), ids=lambda file: file.stem)
+def test_dashboard_reads_the_data_source_that_its_viewer_selects(file: Path) -> None:
+    text = file.read_text(encoding="utf-8")
+    assert set(re.findall(r'"datasource": \{[^}]*"uid": "([^"]*)"', text)) == {"${datasource}"}
+    variable = json.loads(text)["templating"]["list"][0]
+    assert (variable["name"], variable["type"], variable["query"]) == ("datasource", "datasource", "prometheus")
 
 
 def test_alert_names_cluster_and_cause_and_links_to_their_pages(tmp_path: Path) -> None:
