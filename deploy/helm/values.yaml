@@ -24,6 +24,10 @@ config: |
   reader_user = "primacy_reader"
   reader_password_file = "reader_password"
 
+# Each container mounts only the keys of the Secret that `config` names for its service. List further ones for
+# recovery here: the passwords of upstreams (upstream-NAME), and the files that the scripts of hooks read.
+recoveryFiles: []
+
 # The label of Kubernetes nodes over whose values the pods are spread; empty = only one pod per host.
 zoneLabel: topology.kubernetes.io/zone
 nodeSelector: {}

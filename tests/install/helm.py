@@ -129,6 +129,14 @@ async def _check_placement(release: Release) -> None:
     release.report("the pods are spread over three zones, although the large hosts are in one")
 
 
+async def _check_mounts(release: Release) -> None:
+    passwords = {"analysis": [], "discovery": ["reader_password"], "recovery": ["password", "reader_password"]}
+    for container, expected in passwords.items():
+        listing = await release.cluster.run(f"kubectl exec primacy-0 --container {container} -- ls /etc/primacy")
+        assert [name for name in listing.split() if not name.endswith(".toml")] == ["ca.pem", *expected], listing
+    release.report("each container has only its own passwords")
+
+
 async def _check_reads(release: Release, client: Host, account: Account) -> None:
     address = await release.service_address("primacy-shop-replicas")
     primary = await release.primary()
@@ -196,6 +204,10 @@ async def _lose_volume(release: Release) -> None:
     await cluster.wait("kubectl exec primacy-1 -- primacy node inspect | grep 'lost its promises'")
     release.report("primacy-1 has lost its volume, and does not vote")
     template = (await cluster.get("statefulset/primacy"))["spec"]["template"]
+    upgrade = "helm upgrade primacy deploy/helm --reuse-values --set resources.requests.cpu=99m --timeout 45s"
+    assert "pre-upgrade" in (answer := await cluster.run(f"{upgrade} 2>&1 || true")), answer
+    await cluster.wait("kubectl logs job/primacy-upgrade-wait | grep '^primacy-1.* is not ready'")
+    release.report("an upgrade waits for it, and replaces no other pod")
     await release.follow("A lost volume")
     assert (await cluster.get("statefulset/primacy"))["spec"]["template"] == template, "the other pods are restarted"
     await cluster.wait(f"{_PRIMACY} node list | grep -E 'primacy-1 +6 +voter'")
@@ -231,6 +243,7 @@ async def _check(cluster: Cluster, network: Network, cleanup: contextlib.AsyncEx
     release.report("three kubelets are ready")
 
     await release.follow("Install the chart")
+    await _check_mounts(release)
     await release.follow("A Service that follows the primary")
     address = await release.service_address("primacy-shop-primary")
     applications.callback(Application(hosts[0], address, credentials.app, release.ledger).close)

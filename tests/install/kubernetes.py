@@ -40,7 +40,7 @@ PAUSE_IMAGE: Final = "registry.example.org/pause:1"
 _PROGRAMS: Final = ("kubernetes-server=1.34", "kubernetes-client=1.34", "kubernetes-helm=4", "coredns=1.8")
 _CNI: Final = PackageSource("CNI plugins", "bookworm", ("containernetworking-plugins",), "1.")
 _CONTROL_PLANE: Final = "10.0.0.2"
-_CONTROLLERS: Final = "statefulset,disruption,serviceaccount,persistentvolume-binder,pvc-protection,endpointslice"
+_CONTROLLERS: Final = "statefulset,job,disruption,serviceaccount,persistentvolume-binder,pvc-protection,endpointslice"
 _VOLUMES_PER_HOST: Final = 2
 _CPU_WEIGHTS: Final = {"cpu.shares": 5 * 1024, "cpu.weight": 5 * 100}
 """That of five processes, in cgroups v1 and v2. By default, all pods of a host would compete as one process."""

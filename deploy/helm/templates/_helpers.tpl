@@ -9,7 +9,12 @@ app.kubernetes.io/name: primacy-router
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{- /* What the pods of nodes and routers have in common. */}}
+{{- define "primacy.upgradeLabels" -}}
+app.kubernetes.io/name: primacy-upgrade
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- /* What all pods have in common. */}}
 {{- define "primacy.podSpec" -}}
 automountServiceAccountToken: false
 # The variables of a Service named primacy-… would be taken for settings.
