@@ -174,6 +174,7 @@ def finding_to_proto(finding: Finding) -> pb.Finding:
         skippable=finding.skippable,
         connection_test_time=time_to_proto(finding.connection_test_time),
         last_contact_time=time_to_proto(finding.last_contact_time),
+        conclusive=finding.conclusive,
         sources=[str(key) for key in finding.sources],
         emergencies=[_emergency_to_proto(action) for action in consequence_of(finding.kind).emergency],
         recovery=_recovery_to_proto(consequence_of(finding.kind).recovery),

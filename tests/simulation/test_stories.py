@@ -106,7 +106,8 @@ def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing(
             story = re.fullmatch(
                 r"WARNING: \S+: writes work on r\d\.dc\d, but protection is reduced\."
                 r" The former primary p\.dc1 \(site dc1\) does not respond\. When p\.dc1 is back, primacy rejoins it.*"
-                r" Failover cooldown: no automatic failover for 60 min\. It ends early once all servers are healthy\."
+                r" Failover cooldown for 60 min: a primary that crashes or shuts down is replaced if no write would be"
+                r" lost; one that stops responding is not\. The cooldown ends early once all servers are healthy\."
                 r" Writes would hang after a failover .*"
                 r" To do: check that p\.dc1:3306 is up and reachable, or restart its mysqld \(keep its data .*"
                 r"Earlier: failed over just now, p\.dc1 -> r\d\.dc\d, ([\d.]+) s without writes, nothing lost\. .*",

@@ -503,6 +503,7 @@ class Analyst:
             replicas_downtimed="replicas_downtime" in skipped,
             connection_test_time=seen.timeout.test_time if may_test else None,
             last_contact_time=None if seen.counts.replicating else seen.timeout.alive_time,
+            conclusive=seen.timeout.is_conclusive,
             sources=seen.sources,
             counts=seen.counts,
             replicas=tuple(replica.key for replica in replicas),

@@ -34,12 +34,14 @@ class FailureTimeout:
         test_time: Since when its replicas should reconnect; None = they should not.
         next_time: When this changes without a new reading; None = never.
         alive_time: When a replica last received from it; None = not since its first missed probe.
+        is_conclusive: Its address has refused a connection during this failure, so it is not just slow or cut off.
     """
 
     waits_for: str = ""
     test_time: datetime | None = None
     next_time: datetime | None = None
     alive_time: datetime | None = None
+    is_conclusive: bool = False
 
 
 NOT_WAITING: Final = FailureTimeout()
@@ -103,4 +105,5 @@ def failure_timeout_of(
         first_test_time if needs_test and now >= test_time else None,
         next((time for time in (test_time, end_time) if time > now), None),
         alive_time,
+        is_refused or reading.was_refused,
     )

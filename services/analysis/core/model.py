@@ -137,6 +137,7 @@ class Finding:
     replicas_downtimed: bool = False
     connection_test_time: datetime | None = None
     last_contact_time: datetime | None = None
+    conclusive: bool = False
     sources: tuple[InstanceKey, ...] = ()
     counts: ReplicaCounts = field(default_factory=ReplicaCounts)
     replicas: tuple[InstanceKey, ...] = ()

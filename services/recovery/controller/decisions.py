@@ -196,7 +196,7 @@ class Decisions:
 
     def _plan(self, action: Action) -> Plan:
         cache = self._plans if action.is_reported or action.is_requested else self._repair_plans
-        key = action.server, action.kind, action.target, action.is_requested, action.accept_loss
+        key = action.server, action.kind, action.target, action.is_requested, action.accept_loss, action.passes_cooldown
         return cache.get(key, action.finding.cluster_id, utc_now(), partial(self._dry_run, action))
 
     def _dry_run(self, action: Action) -> Plan:
@@ -209,6 +209,7 @@ class Decisions:
             target=action.target,
             any_target=action.kind is RecoveryKind.SWITCHOVER,
             accept_loss=action.accept_loss,
+            must_lose_nothing=action.passes_cooldown,
         )
         try:
             if action.is_requested and action.kind in (RecoveryKind.REJOIN, RecoveryKind.REBUILD):

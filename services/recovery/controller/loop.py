@@ -320,7 +320,7 @@ class RecoveryApp:
             recovery = recovery_of_action(self.node, action, list_passed_gates(finding, context, select_gates(action)))
             # Consensus counts promotions only, so it refuses only recoveries that promote; the gates check the others.
             is_limited = would_promote(finding, context) and action.row is not Row.FAILOVER_BY_SQL
-            period = self._block_period(cluster_id) if is_limited else NO_BLOCK
+            period = self._block_period(cluster_id) if is_limited and not action.passes_cooldown else NO_BLOCK
             work = partial(self._recoveries.run, recovery, period, notes=decision.notes)
             return self._begin(cluster_id, work) if action.is_reported else self._recoveries.start(cluster_id, work)
         if record is None or not (decision.notes or decision.removed or decision.upstreams is not None):

@@ -132,6 +132,8 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
         recovery = replace(recovery, rewound=node.agents.tails()[action.server])
     if action.row is Row.FAILOVER_BY_SQL:
         recovery = replace(recovery, options=RecoveryOptions(successor=action.target))
+    elif action.passes_cooldown:
+        recovery = replace(recovery, options=RecoveryOptions(only_unacknowledged=True))
     elif action.target is not None:
         loss, errant = _as_recorded(record, snapshot.uuid_of(action.server))
         recovery = replace(

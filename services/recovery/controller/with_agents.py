@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.operations import WriteOptionFile
+from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.agents import (
     AgentFailed,
@@ -52,7 +53,8 @@ async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: Lease
         return by_sql
     is_written = responded is not None and responded.still_written
     # A server that refuses a login may be serving applications, unless it is known not to.
-    may_be_serving = responded and responded.refused and not server.stalled and command.recovery.options is None
+    is_unrequested = command.recovery.options in (None, RecoveryOptions(only_unacknowledged=True))
+    may_be_serving = responded and responded.refused and not server.stalled and is_unrequested
     is_replaced = command.recovery.successor is not None
     kills = (command.kills or is_replaced) if is_written else (command.kills and not may_be_serving)
     try:

@@ -55,9 +55,13 @@ class Sentence(enum.Enum):
     JUST_PROMOTED = "{server} has just become the primary, and primacy is confirming that it takes writes."
     IN_LOOKUP = "It waits to re-point {server}, because a DNS lookup seems to hang."
     WAITING = "Automatic recovery is blocked: {reason}."
-    HOLD_UNTIL_HEALTHY = "Failover cooldown: no automatic failover until the cluster has been healthy for a minute."
+    HOLD_UNTIL_HEALTHY = (
+        "Failover cooldown until the cluster has been healthy for a minute: a primary that crashes or shuts down is "
+        "replaced if no write would be lost; one that stops responding is not."
+    )
     HOLD_UNTIL_WHOLE = (
-        "Failover cooldown: no automatic failover for {span}. It ends early once all servers are healthy."
+        "Failover cooldown for {span}: a primary that crashes or shuts down is replaced if no write would be lost; "
+        "one that stops responding is not. The cooldown ends early once all servers are healthy."
     )
     HOW_TO_OPEN = "`primacy server read-only {primary} off` allows writes again."
     DURABILITY_LOWERED = "The durability was lowered from strict for a failover, and has not been raised again."

@@ -516,6 +516,7 @@ def finding_from_proto(message: analysis_pb2.Finding) -> Finding:
         if message.HasField("connection_test_time")
         else None,
         last_contact_time=time_from_proto(message.last_contact_time) if message.HasField("last_contact_time") else None,
+        conclusive=message.conclusive,
     )
 
 

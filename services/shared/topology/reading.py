@@ -70,6 +70,7 @@ class Reading(Value, frozen=True):
     """It is not valid because it is old, and nothing shows that the server fails: its next probe is late."""
     first_missed_time: datetime | None = None
     shutting_down: bool = False
+    was_refused: bool = False
 
     def valid_within(self, window: timedelta) -> bool:
         """Return whether the last completed probe succeeded, and no later one has hung for longer than the window."""

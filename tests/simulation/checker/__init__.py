@@ -386,7 +386,7 @@ class Checker:
         self.tally.count(Check.PROMOTION)
         if lost:
             self.tally.count(Check.PROMOTION_WITH_A_TRUE_LOSS)
-        self._gates.on_promoted(cluster, lost)
+        self._gates.on_promoted(cluster, lost, recovery_id)
         process_id = replaced.process_id if replaced else 0
         inherited = frozenset(server.data.history)
         promotion = Promotion(recovery_id, replaced, process_id, lost, is_by_primacy, is_accepted, inherited)

@@ -11,6 +11,7 @@ from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.runtime.config.nodes import Service
 from tests.faults.claims import Violation
+from tests.simulation.checker.losses import limit_of
 from tests.simulation.checker.orders import Policy
 from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import NOTICE_S, REACTION_S, Truth
@@ -20,6 +21,9 @@ from tests.simulation.model.session import Account
 
 _HEALING_S: Final = 60.0
 """The hold after a failover can end by itself after this time, if nothing was lost."""
+_AN_HOUR_S: Final = 3600.0
+FAILOVERS_PER_HOUR: Final = 3
+"""Up to this number, a failover passes the hold if the process of the primary has ended, and nothing is lost."""
 _RETRY_S, _MAX_RETRY_S = 5.0, 60.0
 _ENABLED: Final[Mapping[RecoveryKind, Callable[[Policy], bool]]] = {
     RecoveryKind.READ_ONLY_PRIMARY: lambda policy: policy.recover_read_only_primary,
@@ -67,6 +71,10 @@ class Gates:
         self._completes: dict[str, bool] = {}
         """Whether each recovery, at its first operation, had an earlier promotion to complete."""
         self._hands_off_s = 0.0
+        self._down_s: dict[Server, float] = {}
+        """When each server last had no process."""
+        self._in_hold: set[str] = set()
+        """The IDs of the failovers that began during a hold, and so must lose nothing."""
 
     def observe(self, cluster: Cluster) -> None:
         truth, primary = self._truth, cluster.published
@@ -75,6 +83,8 @@ class Gates:
             is_linked = truth.leader is None or truth.world.is_open(node.host, truth.leader.host)
             truth.watch.update(("no observer", node), not (is_linked and node.runs(Service.ANALYSIS)))
         for member in cluster.members:
+            if not member.running:
+                self._down_s[member] = truth.world.now_s
             if member.runs and truth.reaches(member):
                 self._attempts.pop(member, None)
             if truth.watch.update(("in service", member), self._is_in_service(member)) > REACTION_S:
@@ -140,7 +150,10 @@ class Gates:
             return "during the hold after the same one" if is_repeated else ""
         if not is_automatic_failover(recovery):
             return ""
-        if hold := self._why_held(cluster, age_s):
+        if self._is_in_hold(cluster, began_s):
+            self._in_hold.add(recovery.recovery_id)
+        may_pass = server is not None and self._may_pass_hold(cluster, server, began_s)
+        if hold := self._why_held(cluster, age_s, may_pass=may_pass):
             return hold
         if server is not None and self._backs_off(server, began_s):
             return "before the pause after its last attempt has ended"
@@ -156,14 +169,25 @@ class Gates:
             return False
         return not any(orders.may_be_acknowledged(recovery, attempts.first_s) for recovery in self._closed[server])
 
-    def _why_held(self, cluster: Cluster, ago_s: float) -> str:
+    def _why_held(self, cluster: Cluster, ago_s: float, *, may_pass: bool = False) -> str:
         """Return which gate earlier failovers had surely closed some time ago; empty = none."""
         orders, time_s, failovers = self._truth.orders, self._truth.world.now_s - ago_s, self._failovers[cluster]
-        if failovers and self._holds(failovers[-1], time_s, math.inf if self._has_lost.get(cluster) else _HEALING_S):
+        if self._is_in_hold(cluster, time_s) and not may_pass:
             return "during the hold after an earlier one"
         recent = (failover for failover in failovers if failover.time_s > time_s - _HEALING_S)
         count = sum(not orders.may_be_acknowledged(*failover) for failover in recent)
         return "despite the brake" if count >= max(orders.brakes) else ""
+
+    def _is_in_hold(self, cluster: Cluster, time_s: float) -> bool:
+        failovers, max_s = self._failovers[cluster], math.inf if self._has_lost.get(cluster) else _HEALING_S
+        return bool(failovers) and self._holds(failovers[-1], time_s, max_s)
+
+    def _may_pass_hold(self, cluster: Cluster, primary: Server, time_s: float) -> bool:
+        """Return whether the process of a primary has ended since it last served, and the hour has room for more."""
+        _, served_s = self._served.get(primary, (0, 0.0))
+        has_ended = self._down_s.get(primary, -math.inf) >= min(served_s, time_s - REACTION_S)
+        count = sum(failover.time_s > time_s - _AN_HOUR_S for failover in self._failovers[cluster])
+        return has_ended and count < FAILOVERS_PER_HOUR
 
     def _holds(self, last: _Begun, time_s: float, max_s: float) -> bool:
         """Return whether the hold after a recovery surely lasted until a time."""
@@ -171,7 +195,10 @@ class Gates:
         hold_s = min(max_s, *(policy.block_period.total_seconds() for policy in orders.policies))
         return not orders.may_be_acknowledged(*last) and time_s < last.time_s + hold_s - REACTION_S
 
-    def on_promoted(self, cluster: Cluster, lost: Sequence[Write]) -> None:
+    def on_promoted(self, cluster: Cluster, lost: Sequence[Write], recovery_id: str) -> None:
+        if recovery_id in self._in_hold and (unexcused := [write for write in lost if not limit_of(cluster, write)]):
+            evidence = f"a failover during the hold after an earlier one loses {len(unexcused)} acknowledged writes"
+            self._truth.tally.violate(Violation.POLICY_IGNORED, evidence)
         self._has_lost[cluster] = any(write.row not in cluster.destroyed for write in lost)
 
     def on_closed(self, cluster: Cluster, recovery: Recovery) -> None:

@@ -20,7 +20,7 @@ from typing import Final
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from tests.faults.claims import Violation
-from tests.simulation.checker.gates import is_automatic_failover, is_unrequested, retry_pause_s
+from tests.simulation.checker.gates import FAILOVERS_PER_HOUR, is_automatic_failover, is_unrequested, retry_pause_s
 from tests.simulation.checker.limits import Obstacle
 from tests.simulation.checker.orders import Policy
 from tests.simulation.checker.tally import Check
@@ -108,13 +108,34 @@ class Liveness:
         """Whether the hold after a failover, the brake or a cancellation may prevent the next failover."""
         orders = self._truth.orders
         since_s = self._truth.world.now_s - max(policy.block_period for policy in orders.policies).total_seconds()
-        counted = [failover for failover in self._failovers if not orders.is_acknowledged(*failover)]
-        return len(counted) >= min(orders.brakes) or any(
-            end_s > since_s and is_unrequested(recovery)
-            if recovery.state.succeeded
-            else recovery.state is RecoveryState.CANCELLED and orders.cancelled_s
-            for recovery, end_s in counted
+        return self._may_be_stopped or any(
+            end_s > since_s and is_unrequested(recovery) and recovery.state.succeeded
+            for recovery, end_s in self._unacknowledged_failovers
         )
+
+    @property
+    def _unacknowledged_failovers(self) -> list[tuple[Recovery, float]]:
+        return [failover for failover in self._failovers if not self._truth.orders.is_acknowledged(*failover)]
+
+    @property
+    def _may_be_stopped(self) -> bool:
+        """Whether the brake or a cancellation may prevent even a failover that passes the hold."""
+        orders, counted = self._truth.orders, self._unacknowledged_failovers
+        is_cancelled = any(recovery.state is RecoveryState.CANCELLED for recovery, _ in counted)
+        return len(counted) >= min(orders.brakes) or bool(is_cancelled and orders.cancelled_s)
+
+    def _passes_hold(self, cluster: Cluster, failed: Server) -> bool:
+        """Return whether the port of a primary refuses the leader, nothing would be lost, and the hour has room."""
+        truth, standing = self._truth, self._standing
+        count = sum(
+            end_s > truth.world.now_s - _AN_HOUR_S and is_unrequested(recovery) and recovery.state.succeeded
+            for recovery, end_s in self._failovers
+        )
+        if standing is None or standing.primary is not failed or count >= FAILOVERS_PER_HOUR or self._may_be_stopped:
+            return False
+        is_refusing = not failed.running and truth.reaches(failed)
+        are_read = all(map(self._works, standing.acknowledgers))
+        return is_refusing and are_read and self._is_provable(cluster, standing, by_agent=False)
 
     def knows_all(self, cluster: Cluster) -> bool:
         """Return whether the primary and its replicas have worked for long enough that a failover is owed."""
@@ -254,7 +275,7 @@ class Liveness:
             return self._owed_by_primary(cluster, primary)
         if not self._is_confirmed(cluster, primary, policy := truth.orders.policies[0]):
             return None
-        if self.may_be_on_hold:
+        if self.may_be_on_hold and not self._passes_hold(cluster, primary):
             return self._owed_despite(cluster, Obstacle.HOLD)
         replicas = (member for member in cluster.members if member is not primary and self._works(member))
         if any(self._is_held_up(replica) and not replica.channel.info.delay_s for replica in replicas):

@@ -6,6 +6,7 @@ all three times to the same value, so `last_checked <= last_seen` shows the last
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
 from typing import Final
@@ -13,7 +14,7 @@ from typing import Final
 from services.discovery.core.model import ProbeFailure, ProbeLimits
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.reading import Reading, ReadingGap
+from services.shared.topology.reading import NO_RESPONSE, Reading, ReadingGap
 from services.shared.topology.value import altered
 
 _TICK: Final = timedelta(microseconds=1)
@@ -40,12 +41,14 @@ def record_failure(
     reading: Reading, now: datetime, failure: ProbeFailure, limits: ProbeLimits, elapsed: timedelta = timedelta()
 ) -> Reading:
     """Return the probe status after a probe that ran for `elapsed` and then failed."""
+    is_silent = failure.kind in NO_RESPONSE and not failure.partial
     failed = altered(
         reading,
         last_checked_time=_clamp_after(now, reading.last_seen_time),
         first_missed_time=min(reading.first_missed_time or now, now - elapsed),
         partial_success=failure.partial,
         shutting_down=failure.shutting_down,
+        was_refused=failure.number == errno.ECONNREFUSED or (reading.was_refused and is_silent),
         error_number=failure.number,
         error=failure.problem,
         failure_kind=failure.kind,

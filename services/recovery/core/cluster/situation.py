@@ -200,6 +200,7 @@ class Situation:
         start_replication: After a switchover the old primary replicates from the new one.
         force: An operator has forced a switchover; see `RecoveryOptions`.
         accept_loss: An operator has accepted the loss of this failover, whatever the policy allows.
+        must_lose_nothing: This failover may lose no acknowledged write, whatever the policy allows.
         automatic: No operator has requested the recovery.
         has_agent: An agent responds on the host of the failed instance, and knows its process.
         fence: The result of the attempt to make the failed primary read-only; None: there was none.
@@ -249,6 +250,7 @@ class Situation:
     catch_up_timeout: timedelta = timedelta(seconds=10)
     dead_intermediates: frozenset[InstanceKey] | None = None
     accept_loss: bool = False
+    must_lose_nothing: bool = False
 
     @property
     def snapshot(self) -> TopologySnapshot:

@@ -139,6 +139,7 @@ class Action:
         is_reported: True if the analysis service reported the finding, False if a rule derived it from the record.
         is_requested: The action is only a dry run, planned as if an operator had requested it.
         accept_loss: The assumed request accepts a loss that the policy forbids.
+        passes_cooldown: The failover starts during a cooldown, so it must not lose an acknowledged write.
     """
 
     row: Row
@@ -147,6 +148,7 @@ class Action:
     is_reported: bool = False
     is_requested: bool = False
     accept_loss: bool = False
+    passes_cooldown: bool = False
 
     @property
     def kind(self) -> RecoveryKind | None:
@@ -192,7 +194,9 @@ class Wait:
         """Whether a needed failover is blocked by the lack of a candidate, the policy, or a failed last attempt."""
         is_failover = self.action is not None and self.action.kind is not None and self.action.kind.counts_as_promotion
         refusals = BlockerKind.NO_PROMOTION_CANDIDATE, BlockerKind.POLICY, BlockerKind.LAST_ATTEMPT_FAILED
-        return is_failover and self.blocked.blocker in refusals
+        is_conclusive = self.action is not None and self.action.finding.conclusive
+        lacks_proof = is_conclusive and self.blocked.blocker is BlockerKind.ANTI_FLAPPING  # With it, it would pass.
+        return is_failover and (self.blocked.blocker in refusals or lacks_proof)
 
     @property
     def is_alarm(self) -> bool:

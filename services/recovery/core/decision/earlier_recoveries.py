@@ -6,6 +6,13 @@ that Raft replicates, so they survive a change of the leader.
 Only a completed automatic failover starts the cooldown (anti-flapping). A requested failover, a promotion by hand, a
 re-pointed replica or a failed attempt does not.
 
+The cooldown guards against failovers that lose data, or replace a primary that still works. So a failover passes it if
+the failure is conclusive and no acknowledged write is lost, up to `MAX_PER_HOUR` failovers in an hour. Example:
+
+1. The hosts reboot a minute apart. db1 shuts down, and db2 is promoted.
+2. db2 shuts down, and its port refuses connections. db3 has every acknowledged write, and is promoted at once.
+3. If db2 had only stopped responding, it might still work, and the cooldown would block its failover.
+
 When a cooldown or a backoff expires, a failover still waits for the next probe, because the primary may have returned
 since its last probe.
 """
@@ -18,6 +25,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.decision.directory import keeps_primary
+from services.recovery.core.decision.healing import has_reached_hourly_limit
 from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED
 from services.recovery.core.decision.registry_gates import Closed, GateContext
 from services.recovery.core.model import advised
@@ -30,6 +38,7 @@ from services.shared.registry.items import moment
 from services.shared.registry.policy import value_text
 from services.shared.topology.key import InstanceKey
 
+COOLDOWN_EXCEPTION: Final = "unless the primary has certainly stopped and no write would be lost"
 CIRCUIT_BREAKER_RESET: Final = by_hand("review the recent recoveries").then(
     advised.acknowledge_all().that("ends the pause")
 )
@@ -39,6 +48,7 @@ def check_cooldown(finding: Finding, context: GateContext) -> Closed | None:
     """Block a failover during the cooldown after an automatic failover in this cluster, or to this server."""
     if not would_promote(finding, context):
         return None
+    exception = "" if _has_reached_hourly_limit(context) else f", {COOLDOWN_EXCEPTION}"
     return _check_block_period(
         finding,
         context,
@@ -46,8 +56,19 @@ def check_cooldown(finding: Finding, context: GateContext) -> Closed | None:
             recovery.starts_cooldown
             and (recovery.cluster_id == finding.cluster_id or recovery.successor == finding.instance)
         ),
-        "the failover cooldown blocks another automatic failover for {remaining}",
+        "the failover cooldown blocks another automatic failover for {remaining}" + exception,
     )
+
+
+def may_pass_cooldown(finding: Finding, context: GateContext) -> bool:
+    """Return whether a cooldown blocks a failover only if that failover may lose an acknowledged write."""
+    is_blocked = check_cooldown(finding, context) is not None
+    return is_blocked and finding.conclusive and not _has_reached_hourly_limit(context)
+
+
+def _has_reached_hourly_limit(context: GateContext) -> bool:
+    ended = ((context.now - record.close_time, record.recovery) for record in context.records if record.close_time)
+    return has_reached_hourly_limit(ended)
 
 
 def check_repetition(finding: Finding, context: GateContext) -> Closed | None:

@@ -178,6 +178,9 @@ GATES: Final = (  # The first closed gate is reported.
     Gate("hooks", _check_hooks, "no detection hook objected", is_bypassed=True),
     Gate("log", _check_consensus_refusal, "no downtime, setting or policy forbade it"),
 )
+_PASSED_COOLDOWN: Final = Gate(
+    "flapping", lambda *_: None, "the cooldown was passed: the primary had certainly stopped, and no write may be lost"
+)
 
 
 def select_gates(action: Action) -> list[Gate]:
@@ -188,7 +191,8 @@ def select_gates(action: Action) -> list[Gate]:
     """
     exempt: tuple[str, ...] = () if action.is_reported else ("observers", "repetition", "hooks")
     exempt += ("flapping", "brake") if action.row is Row.FAILOVER_BY_SQL else ()
-    return [gate for gate in GATES if gate.name not in exempt]
+    gates = (gate for gate in GATES if gate.name not in exempt)
+    return [_PASSED_COOLDOWN if action.passes_cooldown and gate.name == "flapping" else gate for gate in gates]
 
 
 def find_first_blocker(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> BlockedFinding | None:

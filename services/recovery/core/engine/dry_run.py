@@ -102,6 +102,7 @@ def _build_recovery(situation: Situation) -> Recovery:
             primary_donor=situation.primary_donor,
             force=situation.force,
             accept_loss=situation.accept_loss,
+            only_unacknowledged=situation.must_lose_nothing,
         ),
     )
 

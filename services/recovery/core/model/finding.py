@@ -59,6 +59,7 @@ class Finding:
     procedure: RecoveryKind | None = None
     last_contact_time: datetime | None = None
     is_passive: bool = False
+    conclusive: bool = False
 
     @property
     def recovery(self) -> RecoveryKind | None:

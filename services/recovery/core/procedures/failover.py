@@ -41,7 +41,15 @@ from services.recovery.core.cluster.situation import (
     is_absent,
 )
 from services.recovery.core.model.operations import EndRescue
-from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
+from services.recovery.core.model.plan import (
+    CandidateVerdict,
+    Loss,
+    LossState,
+    Plan,
+    PlanRefusal,
+    PromotionCandidate,
+    Refusal,
+)
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.backlog import apply_backlog
 from services.recovery.core.procedures.discarded_gtids import record_log_readers
@@ -213,7 +221,8 @@ def _can_promote(run: Run, failures: Failures) -> bool:
 def _plan_ignoring_loss(run: Run, failures: Failures) -> Plan:
     """Return the plan that shows which replica would be promoted if the policy accepted any loss."""
     policy = replace(run.policy, loss_rule=LossRule.AVAILABILITY_FIRST)
-    return plan_promotion(replace(_build_situation(run, failures).with_policy(policy), automatic=False))
+    situation = _build_situation(run, failures).with_policy(policy)
+    return plan_promotion(replace(situation, automatic=False, must_lose_nothing=False))
 
 
 def _choose_fetching_replica(run: Run, plan: Plan) -> Instance | None:
@@ -625,6 +634,8 @@ def _why_loss_refused(situation: Situation, successor: Instance, loss: Loss) -> 
         return None
     if wait_reason := why_wait_for_replicas(situation, successor, loss):
         return Refusal.LOSS, wait_reason
+    if situation.must_lose_nothing and loss.state is not LossState.PROVEN_NONE and not is_unacknowledged(loss):
+        return Refusal.LOSS, f"the failover cooldown forbids a possible data loss ({loss.proof})"
     if situation.policy.is_strict and (is_unacknowledged(loss) or has_every_copy(situation, successor, loss)):
         return None
     if situation.is_forced and is_absent(situation.primary) and has_every_copy(situation, successor, loss):

@@ -193,6 +193,7 @@ class Run:
             "start_replication": options.start_replication,
             "force": options.force,
             "accept_loss": options.accept_loss,
+            "must_lose_nothing": options.only_unacknowledged,
             "primary_donor": options.primary_donor,
             "catch_up_timeout": self.apply_timeout,
             "automatic": recovery.started_by == AUTOMATIC,

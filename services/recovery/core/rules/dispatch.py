@@ -16,6 +16,7 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Wait
 from services.recovery.core.decision.directory import keeps_primary, why_superseded
+from services.recovery.core.decision.earlier_recoveries import may_pass_cooldown
 from services.recovery.core.decision.evidence import is_finding_current
 from services.recovery.core.decision.gates import build_blocked_finding, find_first_blocker, select_gates
 from services.recovery.core.model.change import ChangeKind
@@ -58,7 +59,7 @@ def dispatch_calls(calls: Iterable[Action | Wait], inputs: DecisionInput, decisi
     """Add to `decision` the first recovery in `calls` that can start, and the reason for each one that is blocked."""
     if inputs.open is not None and _suspends_needlessly(inputs.open, inputs):
         decision.cancels_repairs.append(inputs.primary.key)
-    for call in calls:
+    for call in (_with_cooldown_passed(call, inputs) for call in calls):
         decision.rows.add(call.row)
         if isinstance(call, Wait):
             decision.waits.append(call)
@@ -70,6 +71,16 @@ def dispatch_calls(calls: Iterable[Action | Wait], inputs: DecisionInput, decisi
             decision.procedure = call
             if call.kind is not None and call.kind.counts_as_promotion:
                 break  # Every further dry run would lengthen the outage.
+
+
+def _with_cooldown_passed(call: Action | Wait, inputs: DecisionInput) -> Action | Wait:
+    """Return a failover as one that passes the cooldown, if it may and its dry run loses nothing; else `call`."""
+    if isinstance(call, Wait) or not call.finding.conclusive:
+        return call
+    if not may_pass_cooldown(call.finding, inputs.gate_context(call.finding)):
+        return call
+    lossless = replace(call, passes_cooldown=True)
+    return lossless if lossless.is_met_by(inputs.plan(lossless)) else call
 
 
 def find_refusal(action: Action, inputs: DecisionInput) -> Refused | None:

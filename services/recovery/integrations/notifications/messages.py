@@ -13,6 +13,8 @@ from primacy.advice.v1.advice_pb2 import Advice
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2
 
+from services.recovery.core.decision.earlier_recoveries import COOLDOWN_EXCEPTION
+from services.recovery.core.decision.healing import MAX_PER_HOUR
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
@@ -450,7 +452,8 @@ def _lost(recovery: Recovery) -> Facts:
 def _next_failover(recovery: Recovery, block_period: timedelta) -> Facts:
     if recovery.starts_cooldown and recovery.end_time and not recovery.acknowledgement:
         until, acknowledge = moment(recovery.end_time + block_period), f"primacy acknowledge {recovery.recovery_id}"
-        yield "At risk", f"anti-flapping blocks the next automatic failover until {until}"
+        exception = f"{COOLDOWN_EXCEPTION} (at most {MAX_PER_HOUR} failovers an hour)"
+        yield "At risk", f"anti-flapping blocks the next automatic failover until {until}, {exception}"
         yield "Optional", f"check the cluster, then allow the next failover with `{acknowledge} --reason WHY`"
 
 

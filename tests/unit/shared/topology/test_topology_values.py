@@ -319,6 +319,7 @@ FULL = Instance(
         outdated=True,
         first_missed_time=NOW,
         shutting_down=True,
+        was_refused=True,
     ),
     shares_uuid=True,
     moved=True,

@@ -1,0 +1,70 @@
+"""The failover cooldown lets a failover pass that loses nothing after the primary has certainly stopped."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.outcome import ended_recovery, is_strict_in_force
+from lab.nodes.suite import Suite
+from lab.writer import Writer
+from services.shared.registry.policy import Durability
+from tests.integration.suite.test_suite_kinds import blocked_by
+from tests.integration.suite.test_suite_rebuild import FLAVORS, is_healthy, managed, run
+from tests.integration.suite.test_suite_strict_healing import status_has
+
+pytestmark = pytest.mark.timeout(400)
+
+
+@contextlib.asynccontextmanager
+async def protected(topology: str, flavor: Flavor, directory: Path) -> AsyncIterator[tuple[Suite, Fleet]]:
+    """Run a node with a healthy cluster that is strict, and may degrade."""
+    async with Lab() as lab:
+        fleet = await lab.deploy(topology, flavor=flavor, semi_sync=True, options=["--read-only=ON"])
+        await fleet.primary.execute("SET GLOBAL read_only = OFF")
+        async with managed(fleet, directory) as suite:
+            await suite.set_policy(durability=Durability.STRICT, degrade_after=timedelta(seconds=5))
+            await eventually(lambda: is_strict_in_force(suite.node(1)), within=60)
+            await eventually(lambda: is_healthy(suite), within=60)
+            yield suite, fleet
+
+
+async def successor_of(failed: LabInstance, suite: Suite, fleet: Fleet, writer: Writer) -> LabInstance:
+    """Wait until another server takes the writes of a failed primary, and return it."""
+    await eventually(lambda: writer.endpoint != failed.endpoint, within=40, message=suite.logs)
+    failover = await ended_recovery(suite, failed)
+    assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE, failover.loss
+    return next(server for server in fleet if server.endpoint == failover.successor)
+
+
+async def would_lose_nothing(suite: Suite, primary: LabInstance) -> bool:
+    (cluster,) = (await suite.node(1).health()).clusters
+    return cluster.primary == primary.endpoint and cluster.rehearsal.loss.state == pb.Loss.STATE_PROVEN_NONE
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_hosts_that_go_down_one_after_another_are_each_replaced(flavor: Flavor, tmp_path: Path) -> None:
+    async with protected("p -> a b", flavor, tmp_path) as (suite, fleet):
+        with Writer(list(fleet), first_id=10) as writer:
+            await eventually(lambda: writer.count, within=20)
+            fleet.primary.kill()  # Its host stays down.
+            second = await successor_of(fleet.primary, suite, fleet, writer)
+            await eventually(lambda: would_lose_nothing(suite, second), within=60, message=suite.logs)
+            await eventually(lambda: status_has(suite, "a primary that crashes or shuts down is replaced"), within=30)
+
+            # The host goes silent before a failover can start, as when it takes the leader with it.
+            assert (await run(suite, "setting set recoveries off --reason test")).code == 0
+            second.kill()
+            await eventually(lambda: blocked_by(suite.node(1), pb.BLOCKER_RECOVERIES_DISABLED), within=30)
+            second.vanish()
+            await eventually(lambda: status_has(suite, "does not respond"), within=30)
+            assert (await run(suite, "setting set recoveries on --reason test")).code == 0
+            third = await successor_of(second, suite, fleet, writer)
+        assert not await writer.lost_ids(third)
