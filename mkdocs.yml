@@ -90,6 +90,7 @@ nav:
           - reference/mysql-57.md
           - reference/without-gtids.md
           - reference/orchestrator.md
+      - reference/measurements.md
   - Contribute:
       - contributing/simulator.md
       - contributing/consensus.md

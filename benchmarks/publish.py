@@ -1,4 +1,4 @@
-"""Runs the benchmarks of `docs/concepts/benchmarks.md`, and writes that page: `make benchmarks`, as root.
+"""Runs the benchmarks of `docs/concepts/benchmarks.md`, and writes their figures: `make benchmarks`, as root.
 
 The output of all runs is kept in `results.jsonl`, from which `make docs` generates the page. Nothing is written unless
 every benchmark of this checkout succeeds. `RUNS` is the number of failovers per case, and `FULL=1` adds the
@@ -20,7 +20,15 @@ import psutil
 
 from benchmarks.checkouts import commit_of, measured
 from benchmarks.report import progress
-from docs.reference.benchmarks import PAGE, RESULTS, benchmarks_page
+from docs.reference.benchmarks import (
+    DETAILS_PAGE,
+    PAGE,
+    README,
+    RESULTS,
+    benchmarks_page,
+    measurements_page,
+    with_current_figures,
+)
 
 _Benchmark = tuple[str, str, dict[str, str]]
 """The section of the page, the module of the benchmark, and its variables."""
@@ -98,6 +106,8 @@ def main() -> None:
         lines += ({"section": section, **line} for line in figures)
         progress(f"{section}: {time.monotonic() - start_s:.0f} s")
     RESULTS.write_text("".join(f"{json.dumps(line)}\n" for line in lines), encoding="utf-8")
+    DETAILS_PAGE.write_text(measurements_page(), encoding="utf-8")
+    README.write_text(with_current_figures(README.read_text(encoding="utf-8")), encoding="utf-8")
     PAGE.write_text(page := benchmarks_page(), encoding="utf-8")
     sys.stdout.write(page)
 

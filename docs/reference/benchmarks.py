@@ -1,11 +1,12 @@
-"""Generates the benchmarks page from the output of `make benchmarks`."""
+"""Generates the page on performance, its details and the figures of the README from the output of `make benchmarks`."""
 
 from __future__ import annotations
 
 import json
+import re
 import statistics
 import tomllib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,10 +15,15 @@ import mdformat
 from docs.reference.pages import GENERATED_MARK, ROOT
 
 PAGE: Final = Path(__file__).parents[1] / "concepts/benchmarks.md"
+DETAILS_PAGE: Final = Path(__file__).with_name("measurements.md")
+README: Final = ROOT / "README.md"
 RESULTS: Final = Path(__file__).parents[2] / "benchmarks/results.jsonl"
 
 Line = Mapping[str, Any]
 
+_HEADLINE: Final = re.compile(
+    r"(<!-- From results.jsonl: `make docs` -->).*?(<!-- End of results.jsonl -->)", re.DOTALL
+)
 _FLAVORS: Final = {"mysql": "MySQL", "mariadb": "MariaDB"}
 _SERVICES: Final = ("consensus", "discovery", "analysis", "recovery", "gateway", "all")
 _IDLE_PERCENT: Final = 15
@@ -47,21 +53,16 @@ _FAULTS: Final = {
     "restarted-nodes": "nodes restarted",
 }
 _NODE_ROWS: Final = {
-    ("start_to_healthy_s", ""): "from the start until healthy, s",
-    ("start_cpu_s", ""): "processor time of the start, s",
-    ("idle_percent_of_a_core", ""): "idle, % of a core for each node",
-    ("idle_pss_mb", ""): "idle, memory (PSS) for each node, MB",
-    **{
-        (metric, durability): f"`kill -9`, `{durability}`: {text}, ms"
-        for durability in ("semi-sync", "strict")
-        for metric, text in {
-            "write_outage_ms": "write outage",
-            "stated_outage_ms": "the outage that primacy states",
-            "failover_cpu_ms": "processor time of all nodes",
-            "follower_cpu_ms": "of that on followers",
-        }.items()
-    },
+    "start_to_healthy_s": "from the start until healthy, s",
+    "start_cpu_s": "processor time of the start, s",
+    "idle_percent_of_a_core": "idle, % of a core for each node",
+    "idle_pss_mb": "idle, memory (PSS) for each node, MB",
+    "write_outage_ms": "write outage, ms",
+    "stated_outage_ms": "the outage that primacy states, ms",
+    "failover_cpu_ms": "processor time of all nodes, ms",
+    "follower_cpu_ms": "of that on followers, ms",
 }
+_DURABILITY_MARKS: Final = {"default": "d", "strict": "s"}
 _FURTHER: Final = {
     "failover RTT_MS=40 DURABILITY=strict": "the outage at your distance; `BEFORE=commit` compares two versions",
     "failover PROFILE=busy": "the outage with 1,000 connections and a write load; needs sysbench",
@@ -89,50 +90,89 @@ def outage_series(fault: str) -> dict[str, dict[str, tuple[float, float, float]]
 
 
 def benchmarks_page() -> str:
-    """Return the page; a section without results names the command that measures it."""
+    """Return the manual's page on performance."""
     lines = _results()
-    (machine,) = _where(lines, section="machine", of=None)
+    return GENERATED_MARK + _formatted(
+        "# Performance",
+        "This page shows how long a failover takes, and what primacy costs. `make benchmarks` measures the figures on"
+        " your machine and writes this page. The reference has [the details](../reference/measurements.md).",
+        *_machine(lines),
+        *_outages(_where(lines, section="outages")),
+        *_availability(_where(lines, section="availability")),
+        *_idle(_where(lines, section="idle")),
+        *_fleet(_where(lines, section="fleet")),
+    )
 
-    def dated(section: str, paragraphs: Callable[[Sequence[Line]], Iterable[str]]) -> Iterable[str]:
-        (run,) = _where(lines, section="machine", of=section) or [machine]
-        yield from paragraphs(_where(lines, section=section))
-        if run is not machine:
-            yield f"These figures are from a separate run, of commit {run['commit']} on {run['date']}."
-        if "remark" in run:
-            yield run["remark"]
 
-    blocks = (
-        *_introduction(machine),
-        *dated("outages", _outages),
-        *dated("availability", _availability),
+def measurements_page() -> str:
+    """Return the reference's page with the details; a section without results names the command that measures it."""
+    lines = _results()
+    return GENERATED_MARK + _formatted(
+        "# Measurements",
+        "This page lists the details behind [Performance](../concepts/benchmarks.md), which names the hardware."
+        " `make benchmarks FULL=1` also runs the benchmarks that take long.",
+        *_phases(_where(lines, section="outages", fault="kill", rtt_ms=0)),
+        *_availability_cells(_where(lines, section="availability")),
         *_round_trips(_where(lines, section="round_trips")),
         *_paths(_where(lines, section="paths")),
         *_agent(_where(lines, section="agent")),
         *_planned(_where(lines, section="planned")),
-        *dated("node", _nodes),
-        *_idle(_where(lines, section="idle")),
-        *dated("fleet", _fleet),
+        *_nodes(_where(lines, section="node")),
         "## Further benchmarks",
         "Each prints one JSON object per metric. Its module in `benchmarks/` describes its variables.",
         _table(("`make bench NAME=…`", "measures"), ((f"`{name}`", subject) for name, subject in _FURTHER.items())),
     )
+
+
+def with_current_figures(readme: str) -> str:
+    """Return the README with its generated part: the outages under the default durability, or else under `strict`."""
+    lines = _results()
+    (machine,) = _where(lines, section="machine", of=None)
+    outages = _where(lines, section="outages", metric="write_outage_ms", rtt_ms=0)
+    durability = "default" if _where(outages, durability="default") else "strict"
+    cells = [cell for cell in _where(lines, section="availability") if _durability(cell) == durability]
+
+    def row(event: str, fault: str, fault_of_cells: str) -> tuple[str, ...]:
+        runs = _where(outages, fault=fault, durability=durability)
+        usual = _where(runs, timeout_s=max(_values(runs, "timeout_s")))
+        medians = (f"{_where(usual, flavor=flavor)[0]['p50'] / 1000:.1f} s" for flavor in _FLAVORS)
+        longest = _longest(cell for cell in cells if cell["mode"].split("/")[1] == fault_of_cells)
+        return event, *medians, f"{longest} s" if longest else "not measured"
+
+    figures = _formatted(
+        _table(
+            ("writes stop when the primary", *_FLAVORS.values(), "at most, during routine work behind HAProxy"),
+            (row("is killed", "kill", "kill"), row("loses its host", "vanish", "power-cut")),
+        ),
+        f"`make benchmarks` measured this with {_settings(durability)}, on one machine with {machine['cores']} cores"
+        " for all nodes and servers. The last column counts only cases that leave a usable replica.",
+    )
+    return _HEADLINE.sub(lambda marks: f"{marks[1]}\n\n{figures}\n{marks[2]}", readme)
+
+
+def _formatted(*blocks: str) -> str:
     options = tomllib.loads((ROOT / ".mdformat.toml").read_text(encoding="utf-8"))
-    return GENERATED_MARK + mdformat.text("\n\n".join(blocks), options=options, extensions=options["extensions"])
+    return mdformat.text("\n\n".join(blocks), options=options, extensions=options["extensions"])
 
 
-def _introduction(machine: Line) -> Iterable[str]:
-    yield "# Benchmarks"
+def _settings(durability: str) -> str:
+    return "the default settings" if durability == "default" else f"`--durability {durability}`"
+
+
+def _machine(lines: Sequence[Line]) -> Iterable[str]:
+    def hardware(run: Line) -> str:
+        return f"{run['cores']} cores, {run['memory_gib']} GiB of memory and Python {run['python']}"
+
+    (machine,) = _where(lines, section="machine", of=None)
+    runs = _where(lines, section="machine")
     yield (
-        "This page shows how long a failover takes, and what primacy costs. `make benchmarks` measures the figures on"
-        " your machine and writes this page; `FULL=1` adds the benchmarks that take long."
+        f"Nodes, servers and applications shared one machine with {hardware(machine)}. The speed of a virtual machine"
+        " can halve from one minute to the next, so repeat a comparison before you trust a ratio below two."
     )
-    yield (
-        f"Commit {machine['commit']} was measured on {machine['date']}, with Python {machine['python']}. Nodes, servers"
-        f" and applications shared one machine with {machine['cores']} cores and {machine['memory_gib']} GiB of memory,"
-        " so they waited for each other's use of the processor. The speed of a virtual machine can halve from one"
-        " minute to the next, so repeat a comparison before you trust a ratio below two."
+    yield from (
+        f"The section `{run['of']}` ran on {hardware(run)}." for run in runs if hardware(run) != hardware(machine)
     )
-    if machine["busy_percent"] > _IDLE_PERCENT:
+    if any(run["busy_percent"] > _IDLE_PERCENT for run in runs):
         yield "**Other work was running on that machine.** The times on an idle one are shorter."
 
 
@@ -151,8 +191,6 @@ def _outages(lines: Sequence[Line]) -> Iterable[str]:
         " has a node with TLS and a server. The application and the leading node are in the site of the primary, and"
         " the application has a connection to each server, as a pool or a proxy does."
     )
-    yield "![The write outage after a killed primary](../pictures/outage-kill.svg)"
-    yield "![The write outage after the host of the primary has vanished](../pictures/outage-vanish.svg)"
     yield _table(
         ("fault", "[durability](../how-to/durability.md)", "runs", *columns),
         (
@@ -169,19 +207,32 @@ def _outages(lines: Sequence[Line]) -> Iterable[str]:
         "The figures are medians in milliseconds, with the shortest and the longest outage. Acknowledged writes lost in"
         f" all these runs: {lost_count:.0f}."
     )
+    yield "![The write outage after a killed primary](../pictures/outage-kill.svg)"
+    yield "![The write outage after the host of the primary has vanished](../pictures/outage-vanish.svg)"
     yield (
         "- Under strict durability, the outage lasts until a replica has logged in to the new primary.\n"
-        "- A host that vanishes is waited for: the [failure timeout](failover.md#the-failure-timeout) begins with the"
-        " first missed probe, up to a second after the fault, or a sixth of a timeout that a policy sets below 6 s.\n"
+        "- When a host vanishes, most of the outage is the [failure timeout](failover.md#the-failure-timeout). It"
+        " begins with the first missed probe, up to a second after the fault.\n"
         "- A killed server closes its connections only after the kernel has freed its memory. These servers have less"
-        " than 0.5 GB; for larger ones, see [the agent](#the-agent)."
+        " than 0.5 GB; for larger ones, [the agent](../reference/measurements.md#the-agent) saves that time."
     )
-    kills = _where(lines, fault="kill", durability="semi-sync", rtt_ms=0)
-    yield "The phases after `kill -9` with `semi-sync`, in milliseconds. Writes resume during `promote`."
+
+
+def _phases(kills: Sequence[Line]) -> Iterable[str]:
+    columns = {
+        f"{name}, `{durability}`": {"flavor": flavor, "durability": durability}
+        for durability in _values(kills, "durability")
+        for flavor, name in _FLAVORS.items()
+    }
+    yield "## The phases of a failover"
+    yield (
+        "These are the medians after `kill -9`, in milliseconds. Writes resume during `promote`, or under strict"
+        " durability when a replica has been re-pointed."
+    )
     yield _table(
-        ("phase", "", *_FLAVORS.values()),
+        ("phase", "", *columns),
         (
-            (f"`{phase}`", work, *(_median(kills, metric=f"phase_{phase}_ms", flavor=flavor) for flavor in _FLAVORS))
+            (f"`{phase}`", work, *(_median(kills, metric=f"phase_{phase}_ms", **column) for column in columns.values()))
             for phase, work in _PHASES.items()
         ),
     )
@@ -197,19 +248,57 @@ def _fault(case: Line) -> str:
     return fault + (f", {case['rtt_ms']} ms between sites" if case["rtt_ms"] else "")
 
 
+def _durability(cell: Line) -> str:
+    return str(cell["mode"].split("/")[4])
+
+
+def _longest(cells: Iterable[Line]) -> str:
+    """Return the longest outage in seconds, among the cells that leave a usable replica; "" if there are none."""
+    outages = [cell["value"] for cell in cells if not cell["awaits_servers"]]
+    return f"{max(outages):.1f}" if outages else ""
+
+
 def _availability(cells: Sequence[Line]) -> Iterable[str]:
+    def row(durability: str) -> tuple[str, ...]:
+        own = [cell for cell in cells if _durability(cell) == durability]
+        by_fault = (_longest(cell for cell in own if cell["mode"].split("/")[1] == fault) for fault in _FAULTS)
+        return f"`{durability}`", *by_fault
+
+    yield "## Availability during routine work"
+    yield (
+        "`make bench NAME=availability` checks that primacy neither causes nor prolongs an outage. In each case, a"
+        " fault happens during routine work, such as a backup, a schema change or a reboot, while an application writes"
+        " through HAProxy."
+    )
+    if not cells:
+        return
+    yield _table(("longest time without writes, s", *_FAULTS.values()), map(row, sorted(set(map(_durability, cells)))))
+    yield (
+        "The table leaves out the cases in which the work leaves no usable replica, so that writes may wait until a"
+        " server returns. A pair that loses its replica waits for `--degrade-after` or the semi-sync timeout, also"
+        " without a fault. The reference has"
+        " [each case](../reference/measurements.md#availability-during-routine-work)."
+    )
+    yield (
+        f"Of the {len(cells)} cases, {sum(bool(cell['failures']) for cell in cells)} failed. Acknowledged writes lost:"
+        f" {sum(cell['lost_writes'] for cell in cells)}. Cases that needed a person:"
+        f" {len(_where(cells, person_needed=True))}. Cases with a false status:"
+        f" {len(_where(cells, status_true=False))}."
+    )
+
+
+def _availability_cells(cells: Sequence[Line]) -> Iterable[str]:
     def outage(cell: Line) -> str:
         flavor, server_count, durability = cell["mode"].split("/")[2:5]
         figure = f"{cell['value']:.1f}" + (" †" if cell["awaits_servers"] else "")
-        setup = f"{_FLAVORS[flavor][:2]}{server_count}{'s' if durability == 'strict' else ''}"
+        setup = f"{_FLAVORS[flavor][:2]}{server_count}{_DURABILITY_MARKS.get(durability, '')}"
         return f"**{figure} failed** ({setup})" if cell["failures"] else f"{figure} ({setup})"
 
     yield "## Availability during routine work"
     yield (
-        "`make bench NAME=availability` checks that primacy neither causes nor prolongs an outage. In each cell, a"
-        " fault happens during a routine activity, while an application writes through HAProxy. Every pair of activity,"
-        " fault, flavour, number of servers, durability, promotion rule, network and deployment occurs, except that"
-        " `SEED` chooses which networks meet which deployments."
+        "In each cell of `make bench NAME=availability`, a fault happens during a routine activity. Every pair of"
+        " activity, fault, flavour, number of servers, durability, promotion rule, network and deployment occurs,"
+        " except that `SEED` chooses which networks meet which deployments."
     )
     yield (
         "The hosts have names and a name server, and primacy is installed by its documented commands. The"
@@ -220,8 +309,8 @@ def _availability(cells: Sequence[Line]) -> Iterable[str]:
     yield (
         "With slow or hanging DNS, the servers have `skip_name_resolve`, and strict clusters whose DNS hangs replicate"
         " by address, as `primacy preflight` advises. So the table leaves out"
-        " [the longer outage](supported.md#dns-outages) of a strict cluster whose channels have names."
-        " A cell fails unless all of this holds:"
+        " [the longer outage](../concepts/supported.md#dns-outages) of a strict cluster whose channels have"
+        " names. A cell fails unless all of this holds:"
     )
     yield (
         "- While the primary works, the application gets no error, except that a switchover closes its connections."
@@ -243,22 +332,19 @@ def _availability(cells: Sequence[Line]) -> Iterable[str]:
             for activity, by_fault in by_activity.items()
         ),
     )
+    marks = "d is the default policy, and s" if "default" in map(_durability, cells) else "s"
     yield (
-        "My is MySQL, and Ma is MariaDB, with the number of servers; s is `strict`, for a pair with"
+        f"My is MySQL, and Ma is MariaDB, with the number of servers; {marks} is `strict`, for a pair with"
         " `--degrade-after 5s`. The others have `semi-sync` with `--rebuild-automatically`. Only MariaDB pairs have"
-        " agents. †: the activity leaves no"
-        " replica that may be promoted, or none to acknowledge commits, so writes may wait until a server returns."
+        " agents. †: the activity leaves no replica that may be promoted, or none to acknowledge commits, so writes may"
+        " wait until a server returns."
     )
     yield _environments(cells)
-    failed = [cell for cell in cells if cell["failures"]]
     yield (
-        f"Of the {len(cells)} cells of seed {cells[0]['seed']}, {len(failed)} failed. Acknowledged writes lost:"
-        f" {sum(cell['lost_writes'] for cell in cells)}. Cells that needed a person:"
-        f" {len(_where(cells, person_needed=True))}. Cells with a false status:"
-        f" {len(_where(cells, status_true=False))}. Nodes for each cluster: {cells[0]['nodes']}. Median load average:"
-        f" {statistics.median(cell['load_average'] for cell in cells):.0f}."
+        f"The run had `SEED={cells[0]['seed']}`, {cells[0]['nodes']} nodes for each cluster, and a median load average"
+        f" of {statistics.median(cell['load_average'] for cell in cells):.0f}."
     )
-    if failed:
+    if failed := [cell for cell in cells if cell["failures"]]:
         yield "\n".join(f"- `{cell['mode']}`: {cell['failures'][0].partition(':')[0]}." for cell in failed)
 
 
@@ -267,8 +353,7 @@ def _environments(cells: Sequence[Line]) -> str:
     for cell in cells:
         for environment in cell["mode"].split("/")[6:]:
             by_environment.setdefault(environment, []).append(cell)
-    if not by_environment:
-        return "This run had no environments: its hosts had no names, and the lab wrote primacy's files and accounts."
+
     return _table(
         ("environment", "cells", "failed", "longest time without writes, s, except †"),
         (
@@ -276,7 +361,7 @@ def _environments(cells: Sequence[Line]) -> str:
                 f"`{environment}`",
                 str(len(group)),
                 str(sum(bool(cell["failures"]) for cell in group)),
-                f"{max((cell['value'] for cell in group if not cell['awaits_servers']), default=0):.1f}",
+                _longest(group),
             )
             for environment, group in sorted(by_environment.items())
         ),
@@ -287,10 +372,9 @@ def _round_trips(lines: Sequence[Line]) -> Iterable[str]:
     yield "## Round trips"
     yield (
         "Between distant sites, the outage consists of round trips. [The simulator](../contributing/simulator.md)"
-        " counts those that"
-        " follow one another, and a test holds them to a budget. Multiply a count by the round-trip time between your"
-        " sites to estimate what distance adds. Under strict durability, add about 15: the login of a real replica"
-        " takes nearly 20, most of them for queries that it sends one by one."
+        " counts those that follow one another, and a test holds them to a budget. Multiply a count by the round-trip"
+        " time between your sites to estimate what distance adds. Under strict durability, add about 15: the login of"
+        " a real replica takes nearly 20, most of them for queries that it sends one by one."
     )
     yield _table(
         ("durability", *_FLAVORS.values()),
@@ -375,7 +459,15 @@ def _nodes(lines: Sequence[Line]) -> Iterable[str]:
         ("1 node" if line["nodes"] == 1 else f"{line['nodes']} nodes"): {"nodes": line["nodes"]} for line in lines
     }
     if columns:
-        rows = ((text, *(cell(*key, column) for column in columns.values())) for key, text in _NODE_ROWS.items())
+        rows = (
+            (
+                f"`kill -9`, `{durability}`: {text}" if durability else text,
+                *(cell(metric, durability, column) for column in columns.values()),
+            )
+            for durability in _values(lines, "durability")
+            for metric, text in _NODE_ROWS.items()
+            if _where(lines, metric=metric, durability=durability)
+        )
         yield _table(("median", *columns), rows)
 
 
@@ -385,8 +477,8 @@ def _idle(lines: Sequence[Line]) -> Iterable[str]:
 
     yield "## An idle node"
     yield (
-        "Three nodes watch three servers, without TLS and metrics. Each service has its own interpreter, as under"
-        " systemd. Most of the memory is imported Python code."
+        "In `make bench NAME=idle`, three nodes watch three servers, without TLS and metrics. Each service has its own"
+        " interpreter, as under systemd. Most of the memory is imported Python code."
     )
     yield _table(
         ("", *_SERVICES),
@@ -429,7 +521,7 @@ def _fleet(lines: Sequence[Line]) -> Iterable[str]:
         "One node watches scripted servers, in clusters of 3 to 40, whose positions move all the time. Two clusters"
         " are real, and lose their primaries. A cluster is protected only after its primary is published, and a"
         " node without enough processor time starts slowly. `make bench NAME=fleet INSTANCES=3000` measures"
-        " another size."
+        " another size, and the reference has [advice on sizing](../reference/group.md#sizing)."
     )
     yield _table(
         (

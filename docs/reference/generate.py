@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from docs.reference.accounts import GRANTING_FILES, accounts_page, with_current_grants
-from docs.reference.benchmarks import benchmarks_page
+from docs.reference.benchmarks import README, benchmarks_page, measurements_page, with_current_figures
 from docs.reference.decision import ROLES_PAGE, with_current_decision
 from docs.reference.json_shapes import json_page
 from docs.reference.pages import GENERATED_MARK
@@ -160,6 +160,7 @@ PAGES: Final[dict[str, Callable[[], str]]] = {
     "accounts.md": lambda: GENERATED_MARK + accounts_page(),
     "api.md": api_page,
     "events.md": events_page,
+    "measurements.md": measurements_page,
     "../concepts/benchmarks.md": benchmarks_page,
 }
 
@@ -167,6 +168,7 @@ if __name__ == "__main__":
     for path in GRANTING_FILES:
         path.write_text(with_current_grants(path.read_text(encoding="utf-8")), encoding="utf-8")
     ROLES_PAGE.write_text(with_current_decision(ROLES_PAGE.read_text(encoding="utf-8")), encoding="utf-8")
+    README.write_text(with_current_figures(README.read_text(encoding="utf-8")), encoding="utf-8")
     for name, page in PAGES.items():
         (HERE / name).write_text(page(), encoding="utf-8")
         sys.stdout.write(f"{(HERE / name).resolve().relative_to(HERE.resolve().parents[1])}\n")

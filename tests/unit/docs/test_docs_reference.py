@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from docs.reference.accounts import GRANTING_FILES, with_current_grants
+from docs.reference.benchmarks import README, with_current_figures
 from docs.reference.decision import ROLES_PAGE, with_current_decision
 from docs.reference.generate import HERE, PAGES
 from docs.reference.pages import ROOT, WRITTEN_PAGES
@@ -32,6 +33,12 @@ def test_page_about_roles_has_the_tables_of_the_decision() -> None:
     page = ROLES_PAGE.read_text(encoding="utf-8")
     assert with_current_decision(page) == page, "run `make docs`"
     assert page.index("| dead primary |") < page.index("| reinstalled primary |")
+
+
+def test_readme_has_the_measured_figures() -> None:
+    readme = README.read_text(encoding="utf-8")
+    assert with_current_figures(readme) == readme, "run `make docs`"
+    assert "| is killed |" in readme
 
 
 def anchors_of(page: Path) -> set[str]:
