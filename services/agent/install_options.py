@@ -18,6 +18,7 @@ from typing import Final
 
 from services.agent.errors import Refused
 from services.agent.option_file import DEFAULT_FILES, HEADER, OptionFile, read_installed
+from services.agent.server_certificate import OPTION, certificate_file_of, needs_certificate, provide_certificate
 from services.agent.settings import AgentSettings, ServerSettings, read_settings, settings_file
 from services.shared.mysql.option_file import option_lines, unmanaged
 from services.shared.runtime.private_files import replace_file
@@ -30,8 +31,10 @@ _CHECK_S: Final = 15.0
 def install(file: OptionFile) -> str:
     """Install the request for a server; return what has changed. After `Refused` or `OSError`, the old file stays."""
     options, path = file.requested().options, file.path
+    has_same_options = options == file.installed()
+    options = options | _choose_tls_options(file.server, path)
     text = HEADER + _text_of(options)
-    if options == file.installed() and (not options or path.read_text() == text):
+    if has_same_options and (path.read_text() == text if path.exists() else not options):
         return ""
     if not options:
         path.unlink()
@@ -51,19 +54,60 @@ def _text_of(options: Mapping[str, str]) -> str:
     return "".join(f"{line}\n" for line in option_lines(options))
 
 
+def _find_program(server: ServerSettings) -> str | None:
+    """Return the server's program, but never the one that the agent has learned: the agent could forge that."""
+    return server.program or shutil.which("mariadbd") or shutil.which("/usr/libexec/mariadbd")
+
+
+def _find_account(server: ServerSettings) -> pwd.struct_passwd:
+    try:
+        return pwd.getpwnam(server.trusted_user)
+    except KeyError:
+        raise Refused(f"there is no user {server.trusted_user}; set the user of the server in agent.toml") from None
+
+
+def _run(
+    program: str, account: pwd.struct_passwd, *arguments: str, directory: Path = Path("/")
+) -> subprocess.CompletedProcess[str]:
+    try:
+        return subprocess.run(  # noqa: S603  No argument comes from the agent or a node.
+            [program, *arguments],
+            user=account.pw_uid,
+            group=account.pw_gid,
+            extra_groups=os.getgrouplist(account.pw_name, account.pw_gid) if os.geteuid() == 0 else None,
+            cwd=directory,
+            capture_output=True,
+            errors="replace",
+            timeout=_CHECK_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        raise Refused(f"{program} has not checked its options within {_CHECK_S:g} s") from None
+
+
+def _choose_tls_options(server: ServerSettings, option_file: Path) -> dict[str, str]:
+    """Return the option that gives a server primacy's certificate, and create that; none if it needs none."""
+    if (program := _find_program(server)) is None:
+        return {}
+    account, data, certificate = _find_account(server), Path(server.trusted_data_dir), certificate_file_of(option_file)
+    if data.exists() and data.stat().st_uid != account.pw_uid:
+        return {}  # The server may run as another user, and would not start with a key that it cannot read.
+    version, defaults = (_run(program, account, argument).stdout for argument in ("--version", "--print-defaults"))
+    if not needs_certificate(version, defaults, certificate):
+        return {}
+    provide_certificate(certificate, account)
+    return {OPTION: str(certificate)}
+
+
 def _check_start(server: ServerSettings, text: str) -> None:
     """Raise `Refused` unless the server's program accepts the option files of the host together with a text.
 
     With `--help --verbose`, MariaDB parses all options, loads its plugins, and exits. It also opens some files, so it
-    gets an empty data directory. The program is never the one that the agent has learned: the agent could forge that.
+    gets an empty data directory.
     """
-    program = server.program or shutil.which("mariadbd") or shutil.which("/usr/libexec/mariadbd")
-    if program is None:
+    if (program := _find_program(server)) is None:
         raise Refused("mariadbd was not found; set program in agent.toml")
-    try:
-        account = pwd.getpwnam(server.trusted_user)
-    except KeyError:
-        raise Refused(f"there is no user {server.trusted_user}; set the user of the server in agent.toml") from None
+    account = _find_account(server)
     with tempfile.TemporaryDirectory(prefix="primacy-options-") as name:
         directory, candidate = Path(name), Path(name, "candidate.cnf")
         replace_file(candidate, text.encode(), 0o644)
@@ -71,22 +115,10 @@ def _check_start(server: ServerSettings, text: str) -> None:
         os.chown(data, account.pw_uid, account.pw_gid)
         directory.chmod(0o755)
         scratch = (f"--datadir={data}", f"--log-bin-index={data}/log.index", "--skip-log-error")
-        try:
-            result = subprocess.run(  # noqa: S603  No argument comes from the agent or a node.
-                [program, f"--defaults-extra-file={candidate}", *scratch, "--help", "--verbose"],
-                user=account.pw_uid,
-                group=account.pw_gid,
-                extra_groups=os.getgrouplist(account.pw_name, account.pw_gid) if os.geteuid() == 0 else None,
-                cwd=data,
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.PIPE,
-                timeout=_CHECK_S,
-                check=False,
-            )
-        except subprocess.TimeoutExpired:
-            raise Refused(f"{program} has not checked its options within {_CHECK_S:g} s") from None
+        extra_file = f"--defaults-extra-file={candidate}"
+        result = _run(program, account, extra_file, *scratch, "--help", "--verbose", directory=data)
     if result.returncode:
-        last_lines = " ".join(result.stderr.decode(errors="replace").splitlines()[-3:])
+        last_lines = " ".join(result.stderr.splitlines()[-3:])
         raise Refused(f"{program} would not start with it: {last_lines}")
 
 
@@ -99,7 +131,10 @@ def _remove_file(path: Path) -> str:
     if not path.exists():
         return ""
     outcome = f"deleted {path}, so the server no longer starts read-only because of primacy"
-    if kept := unmanaged(read_installed(path)):
+    kept, certificate = unmanaged(read_installed(path)), certificate_file_of(path)
+    if f"{OPTION} = {certificate}" in path.read_text().splitlines():  # Channels and clients may require TLS by now.
+        kept[OPTION] = str(certificate)
+    if kept:
         kept_file = path.with_name(_KEPT_NAME)
         earlier = kept_file.read_text() if kept_file.exists() else _KEPT_HEADER
         replace_file(kept_file, f"{earlier}\n{_text_of(kept)}".encode(), 0o644)
