@@ -650,6 +650,8 @@ class Poller:
         if answered and not primary:
             self._schedule.record_probe_start(key, result.started_ns, is_overloaded=self.is_overloaded)
         is_silent = isinstance(outcome, ProbeFailure) and outcome.kind in NO_RESPONSE
+        # Refused logins back off on a primary, too: they count towards a lock of the account, and slow later ones down.
+        is_refused = isinstance(outcome, ProbeFailure) and outcome.kind is FailureKind.ACCESS_DENIED
         awaited = is_silent and not primary and last is not None and last.role is not None
         timeout = self._topology.find_failure_timeout(key) if primary else None
         self._schedule.schedule_next_probe(
@@ -657,7 +659,7 @@ class Poller:
             result.finished_ns,
             answered=answered,
             chance=random_fraction(),
-            primary=primary,
+            primary=primary and not is_refused,
             awaited=awaited,
             failure_timeout=timeout,
         )

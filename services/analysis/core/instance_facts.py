@@ -35,7 +35,6 @@ from services.analysis.core.replica import (
 from services.shared.advice.login import explain_failed_probe
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import Role
 from services.shared.topology.server import SemiSync, WaitCause
 
@@ -72,7 +71,6 @@ def _refused_since(subject: Instance) -> datetime | None:
     return max(suspicion.begin_time, subject.reading.last_seen_time or suspicion.begin_time)
 
 
-_REJECTIONS: Final = (FailureKind.ACCESS_DENIED, FailureKind.PRIVILEGE_MISSING, FailureKind.SATURATED)
 """Probe failures in which the server itself has returned an error."""
 
 
@@ -138,8 +136,8 @@ class InstanceFacts:
 
     @property
     def may_be_alive(self) -> bool:
-        """Whether a replica receives from it or is rejected by it, or it is still waited for."""
-        return self.counts.replicating > 0 or bool(self.rejected or self.timeout.waits_for)
+        """Whether a replica receives from it, it rejects a replica or a probe, or it is still waited for."""
+        return self.counts.replicating > 0 or bool(self.rejected or self.rejection or self.timeout.waits_for)
 
     @property
     def stale_position(self) -> bool:
@@ -211,7 +209,7 @@ def circumstances_of(
         read_before=subject.reading.last_seen_time is not None,
         partial=subject.reading.partial_success,
         may_still_run=subject.reading.may_still_run,
-        rejection=explain_failed_probe(subject) if subject.reading.failure_kind in _REJECTIONS else None,
+        rejection=explain_failed_probe(subject) if subject.reading.is_rejected else None,
         error=subject.reading.error,
         cannot_reach_source=cannot_reach_source(subject),
         read_only=subject.read_only,

@@ -10,14 +10,19 @@ applications can write. An existing session is answered at once.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from typing import Final
 
 from services.recovery.core.model.errors import GivenUp, LeaseLost
 from services.recovery.execute.adapter import Threads
 from services.recovery.execute.session import Ahead, Session
-from services.shared.mysql.errors import MysqlError, ServerTimeout
+from services.shared.mysql.errors import AccessDenied, MysqlError, ServerTimeout
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.exclusive_resource import ExclusiveResource, Lock
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+
+_REFUSAL_PAUSE_S: Final = 15.0
+"""Refused logins count towards a lock of the account, and slow later ones down. A recovery does not wait for this."""
 
 
 class SessionSlot(ExclusiveResource):
@@ -75,6 +80,7 @@ class IdleSessions:
         self._pool = pool
         self._sessions: dict[InstanceKey, Session] = {}
         self._opening: set[InstanceKey] = set()
+        self._retry_s: dict[InstanceKey, float] = {}
         self._stopped = False
 
     def keep(self, instances: Sequence[Instance], token: int, in_use: Collection[InstanceKey] = ()) -> None:
@@ -89,7 +95,8 @@ class IdleSessions:
                 self._sessions.pop(key).close()
         for server in instances:
             has_session = server.key in self._sessions or server.key in self._opening or server.key in in_use
-            if server.reading.last_check_valid and not has_session:
+            is_due = self._retry_s.get(server.key, 0.0) <= monotonic_s()
+            if server.reading.last_check_valid and not has_session and is_due:
                 self._opening.add(server.key)
                 self._pool.submit(self._open, server.key, token, bool(server.read_only))
 
@@ -114,8 +121,10 @@ class IdleSessions:
             if is_replica:  # The first query of each system table is slow: 13 to 30 ms of a promotion in all.
                 session.read_ahead(*Ahead)
                 session.discard_answers()
-        except MysqlError:
-            session.close()  # It is retried; discovery reports the error.
+        except MysqlError as error:
+            session.close()  # It is retried; discovery or the login check reports the error.
+            if isinstance(error, AccessDenied):
+                self._retry_s[key] = monotonic_s() + _REFUSAL_PAUSE_S
         else:
             session.was_idle = True
             self._sessions[key] = session

@@ -29,6 +29,7 @@ class FailureKind(enum.Enum):
 
 NO_RESPONSE: Final = (FailureKind.TIMEOUT, FailureKind.UNREACHABLE, FailureKind.LOST, FailureKind.NAME_NOT_RESOLVED)
 """Failures in which the server has returned nothing, so that it may be down."""
+_REJECTIONS: Final = (FailureKind.ACCESS_DENIED, FailureKind.PRIVILEGE_MISSING, FailureKind.SATURATED)
 STALE_AFTER: Final = timedelta(seconds=15)
 """Three poll periods: if the newest reading is older, discovery has stopped probing."""
 _NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN)
@@ -89,6 +90,11 @@ class Reading(Value, frozen=True):
         """Whether a probe hangs, has timed out or has found no route to the host, so that the process may exist."""
         has_no_route = self.failure_kind is FailureKind.UNREACHABLE and self.error_number in _NO_ROUTE
         return self.has_failed and (self.succeeded or self.failure_kind is FailureKind.TIMEOUT or has_no_route)
+
+    @property
+    def is_rejected(self) -> bool:
+        """Whether the server has refused the login or the privileges of the last probe, which proves that it runs."""
+        return self.failure_kind in _REJECTIONS
 
     @property
     def has_failed(self) -> bool:

@@ -98,6 +98,8 @@ def no_writer(view: ClusterView) -> Iterator[Seen]:
         return
     first = view.recorded_primary or next((instance for instance in view.in_order() if not instance.sources), None)
     first = first or next(iter(view.in_order()), None)
+    if first is not None and first.reading.is_rejected:
+        return  # It runs, and may accept writes. `refused` reports it.
     if first is not None and first.reading.last_seen_time is not None and first.read_only is not None:
         yield Seen(first.key, *_why_no_writer(view, first))
 
@@ -473,7 +475,10 @@ def _why_stranded(replica: Instance, above: Ancestry, primary: Instance, view: C
     """Return a result that names the server at which the chain of sources ends, and the reason."""
     top = above.servers[-1] if above.servers else view.at(view.sources[replica.key][0])
     end = top.key if top is not None else view.sources[replica.key][0]
-    if top is None or top.reading.has_failed:
+    if top is not None and top.reading.is_rejected:
+        cause, remedy = explain_failed_probe(top)
+        why, advice = f"cannot be read, because {cause}", by_hand(remedy)
+    elif top is None or top.reading.has_failed:
         why, advice = "does not respond", Advice.of(StartServer(end) if top is None else StartServer.of(top))
     elif not top.sources:
         why, advice = f"does not replicate from the primary {primary.key}", NO_ADVICE
