@@ -19,7 +19,7 @@ import tempfile
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final
@@ -33,7 +33,6 @@ from services.discovery.app import DiscoveryApp
 from services.discovery.core.model import StoredTopology
 from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
-from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.system import RealSystem
 from services.shared.topology.key import InstanceKey
 
@@ -76,9 +75,7 @@ class Watching:
 async def watching(fleet: Fleet, settings: DiscoverySettings, clock: RealSystem) -> AsyncIterator[Watching]:
     """Watch endpoints until the block ends; begins when all have been read once."""
     account = fleet.credentials.reader
-    connection = ConnectionSettings(
-        account.user, account.password, read_timeout=settings.probe_timeout, write_timeout=settings.probe_timeout
-    )
+    connection = replace(settings.probe_connection(), user=account.user, password=account.password)
     with tempfile.TemporaryDirectory(prefix="primacy-bench-") as directory:
         store = SqlStore.open(f"sqlite:///{Path(directory)}/discovery.db")
         writer = StoreWriter(store, timedelta(seconds=3))

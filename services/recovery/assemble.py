@@ -252,6 +252,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             SideEffectHandlers(ports.hooks(), stores.names, by_kind, caller.call, routers),
             agents,
             monitoring.refresh,
+            partial(keys.unpin, partial(consensus.delete_server_key, settings.node)),
             bool(settings.mysql_replication_user or settings.mysql_replication_credentials_query),
         )
         app = RecoveryApp(node)

@@ -176,6 +176,8 @@ class ClusterStore(Protocol):
 
 Refresh = Callable[[InstanceKey], Awaitable[Instance | None]]
 """Lets discovery on this node read a server in full, and returns the reading; None: there is none in time."""
+Unpin = Callable[[InstanceKey], Awaitable[None]]
+"""Deletes the pinned keys of a server, so that the next login pins its current ones."""
 
 
 class Monitoring(Protocol):

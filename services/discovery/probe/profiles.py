@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import partial
 from typing import TypeVar
 
 from services.discovery.core.probes.profile import Profile, parse_profile, select_profile
@@ -20,12 +20,10 @@ from services.discovery.core.probes.schema import (
     select_objects,
     select_summary,
 )
-from services.shared.mysql.access import tls_context
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.errors import AccessDenied, MysqlError, PrivilegeMissing, StatementFailed
+from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import Flavor
 
 _TRANSIENT = frozenset({1053, 1205, 1317, 1927, 1969, 3024})
 """Errors of a shutdown, a lock, a kill or a time limit."""
@@ -47,7 +45,8 @@ class MysqlProfiles:
             rows = connection.query(select_profile(dialect))
             return parse_profile(rows, server.version_numbers) if rows else None
 
-        return await asyncio.wrap_future(self._threads.submit(self._read, partial(self._connect, server), read))
+        connect = partial(MysqlConnection.connect, server.key, self._settings)
+        return await asyncio.wrap_future(self._threads.submit(self._read, connect, read))
 
     async def read_schema_summary(self, server: Instance) -> SchemaSummary | str | None:
         def read(connection: MysqlConnection, dialect: Dialect) -> SchemaSummary:
@@ -91,22 +90,6 @@ class MysqlProfiles:
             return "the response could not be parsed"
         finally:
             connection.quit()
-
-    def _connect(self, server: Instance) -> MysqlConnection:
-        if server.flavor is Flavor.MARIADB and self._settings.tls is None:
-            try:
-                return _opened(MysqlConnection(server.key, self._with_tls))
-            except AccessDenied:
-                raise
-            except MysqlError:
-                pass  # The two sides may have no version of TLS in common.
-        return _opened(MysqlConnection(server.key, self._settings))
-
-    @cached_property
-    def _with_tls(self) -> ConnectionSettings:
-        """MariaDB shows its certificate only to a session with TLS. The password itself is never sent over it."""
-        context = tls_context(None, verify_names=False)
-        return replace(self._settings, tls=context, tls_required=False, verified_only=True, pins=None)
 
     def close(self) -> None:
         self._threads.shutdown(wait=False, cancel_futures=True)

@@ -411,6 +411,8 @@ class Session:
         seen = with_distinct_clients(seen, client_threads)
         if fresh and has_restarted(self._last, seen):
             seen = self._with_state_at_start(connection, seen)
+        if deep:
+            seen = altered(seen, has_tls=connection.is_encrypted if self._settings.tls else None)
         if fresh:
             self._log_gaps.begin_after_restart(self._last, seen)
         if self._log_gaps.is_searching:

@@ -247,6 +247,13 @@ class ConsensusClient:
         )
         await _call("", self.state.PinServerKey(request, timeout=_WRITE_TIMEOUT_S))
 
+    async def delete_server_key(self, node: str, instance: InstanceKey) -> None:
+        """Delete the pin of a rebuilt server; raise `JournalRefused` if it has none, or `JournalUnavailable`."""
+        request = registry_pb2.DeleteServerKeyRequest(
+            request_id=str(new_uuid()), owner=node or "recovery", reason="rebuild", instance=key_to_proto(instance)
+        )
+        await _call("", self.registry.DeleteServerKey(request, timeout=_WRITE_TIMEOUT_S))
+
     async def record_certificate(self, certificate: registry_pb2.IssuedCertificate) -> None:
         """Record a certificate that this node has signed; raise `JournalRefused` or `JournalUnavailable`."""
         request = state_pb2.RecordCertificateRequest(request_id=str(new_uuid()), certificate=certificate)

@@ -1,4 +1,4 @@
-"""Pins the key of each server at the first login, so that a later server at its address does not get the password.
+"""Pins the keys of each server at the first login, so that a later server at its address does not get the password.
 
 Recovery connects only to servers that discovery has admitted, see `docs/reference/threats.md`. A
 pin applies on this node at once, and on all nodes when it is in the registry: no login waits for consensus.
@@ -10,12 +10,15 @@ import asyncio
 import logging
 import threading
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from itertools import starmap
 from typing import Final, NoReturn
 
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.ports import JournalRefused, JournalUnavailable
+from services.shared.group_version import GroupVersion
+from services.shared.mysql.pins import extends, may_get_password, with_keys
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
 
@@ -37,6 +40,7 @@ class ServerKeys:
         self._replicated: dict[InstanceKey, str] = {}
         self._local: dict[InstanceKey, str] = {}
         self._complete = False
+        self._may_write = False
 
     def apply(self, message: pb.WatchRegistryResponse, first: bool) -> None:
         """Apply a message of `WatchRegistry`; `first`: it is the first one of its stream."""
@@ -45,25 +49,48 @@ class ServerKeys:
                 self._replicated.clear()
             for item in message.removed:
                 if item.HasField("server_key"):
-                    self._replicated.pop(key_from_proto(item.server_key.instance), None)
+                    self._drop(key_from_proto(item.server_key.instance))
             for item in message.changed:
                 if item.HasField("server_key"):
                     server = key_from_proto(item.server_key.instance)
-                    self._replicated[server] = item.server_key.fingerprint
-                    self._local.pop(server, None)
+                    pin = self._replicated[server] = item.server_key.fingerprint
+                    if (local := self._local.get(server, pin)) == pin or not extends(local, pin):
+                        self._local.pop(server, None)
             self._complete = message.complete
+            # A node of an older release would not find its server's key in a pin that has a certificate.
+            self._may_write = message.group_version >= GroupVersion.V0_4
 
-    def is_pinned(self, server: InstanceKey) -> bool:
+    async def unpin(self, delete: Callable[[InstanceKey], Awaitable[None]], server: InstanceKey) -> None:
+        """Delete the pin of a server in the registry, and at once on this node."""
+        with suppress(JournalRefused, JournalUnavailable):  # If a pin stays, the status advises its deletion.
+            await delete(server)
         with self._lock:
-            return server in self._replicated or server in self._local
+            self._drop(server)
+
+    def _drop(self, server: InstanceKey) -> None:
+        self._replicated.pop(server, None)
+        self._local.pop(server, None)
+
+    def pin_of(self, server: InstanceKey) -> str:
+        with self._lock:
+            return self._get_pin(server)
+
+    def _get_pin(self, server: InstanceKey) -> str:
+        return self._local.get(server) or self._replicated.get(server, "")
+
+    def note_keys(self, server: InstanceKey, certificate: str, rsa_key: str) -> None:
+        with self._lock:
+            pin = self._get_pin(server)
+            if self._complete and (new_pin := with_keys(pin, certificate, rsa_key)) != pin:
+                self._local[server] = new_pin
 
     def verify(self, server: InstanceKey, fingerprint: str) -> str:
         with self._lock:
             if not self._complete:
                 return "the password was not sent: this node has not received the pinned keys from consensus yet"
-            pinned = self._replicated.get(server) or self._local.setdefault(server, fingerprint)
+            pin = self._get_pin(server) or self._local.setdefault(server, fingerprint)
             # An address may move to another pinned server, which gets the same password anyway.
-            if fingerprint == pinned or fingerprint in self._replicated.values():
+            if any(may_get_password(known, fingerprint) for known in (pin, *self._replicated.values())):
                 return ""
         return (
             f"the password was not sent: the key of the server has changed to {fingerprint}; if the server was rebuilt"
@@ -75,7 +102,7 @@ class ServerKeys:
         while True:
             await asyncio.sleep(_IDLE_S)
             with self._lock:
-                unwritten = list(self._local.items())
+                unwritten = list(self._local.items()) if self._may_write else []
             for begin in range(0, len(unwritten), _AT_ONCE):
                 await asyncio.gather(*starmap(self._write_pin, unwritten[begin : begin + _AT_ONCE]))
                 await asyncio.sleep(_PAUSE_S)

@@ -29,6 +29,7 @@ from services.recovery.ports import (
     RecoveryLease,
     Refresh,
     SideEffectHandlers,
+    Unpin,
 )
 from services.shared.registry.items import Scope
 from services.shared.runtime.clock import utc_now
@@ -101,6 +102,7 @@ class RecoveryNode:
     side_effects: SideEffectHandlers
     agents: Agents
     refresh: Refresh
+    unpin: Unpin
     has_replication_account: bool = True
     turns: PlanningTurns = field(default_factory=PlanningTurns)
 

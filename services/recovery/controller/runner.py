@@ -573,6 +573,7 @@ class RecoveryRunner:
         executor.release([server.key])  # The hook restarts the server.
         before = await executor.data_fingerprint(server)
         result = await self._node.side_effects.by_kind[StepKind.HOOK](command, guard)
+        await self._node.unpin(server.key)  # MySQL generates new keys in a restored data directory.
         if not result.done and before is not None and before == await executor.data_fingerprint(server):
             return build_skipped_copy_result(result.number, result.error)
         return result

@@ -21,7 +21,7 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.positions import find_channel, get_received
-from services.recovery.core.servers.replicate_from import get_configured_delay
+from services.recovery.core.servers.replicate_from import get_configured_delay, with_tls_if_offered
 from services.recovery.core.steps.attach import AttachCommand, ChannelCommand, attach_operations
 from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.accounts import ReplicationAccount
@@ -140,7 +140,7 @@ def _create_channel(
     work: Work[AttachCommand], state: Instance, change: ChangeSource, start: Operation, reset: Operations = ()
 ) -> None:
     like, account = channel_to_copy(work, state, work.command.successor)
-    change = change.with_settings_from(like)
+    change = change.with_settings_from(with_tls_if_offered(like, work.members))
     if delay := get_configured_delay(state):
         change = ChangeSource(replace(change.config, sql_delay=delay))
     work.send_all(reset, (change, start))

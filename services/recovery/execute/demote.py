@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from services.recovery.core.model.operations import ChangeSource
 from services.recovery.core.servers.positions import find_channel
+from services.recovery.core.servers.replicate_from import with_tls_if_offered
 from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.interpreter import copied_channel
 from services.recovery.execute.work import AnyWork
@@ -21,5 +22,6 @@ def demote(work: AnyWork) -> StepResult:
             *removal, change = work.command.step.operations
             assert isinstance(change, ChangeSource)
             work.send_all(removal if state.channels else (), (change,))
+            like = with_tls_if_offered(like, work.members)
             work.send(change.with_settings_from(like, account.user), password=account.password)
     return work.done(outcome)

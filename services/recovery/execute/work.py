@@ -198,6 +198,11 @@ class Work(Generic[CommandT_co]):
                     self.admit(bound)
                 self.session.send(operation, self.guard, bound, password=password, then_read=then_read)
 
+    @property
+    def members(self) -> Sequence[Instance]:
+        """The servers of the recovery's cluster, as discovery has last read them."""
+        return self.session.servers().members(self.command.recovery.cluster_id)
+
     def endpoint_of(self, source: InstanceKey) -> InstanceKey:
         """Return the endpoint at which this server is to connect to another one."""
         # This node may have another name server than the replica, or list the servers in its /etc/hosts.

@@ -375,6 +375,13 @@ def report_changed_key(node: str, server: InstanceKey) -> Condition:
     return report_not_ready("key-changed", evidence, advice, server)
 
 
+def report_downgrade(node: str, server: InstanceKey) -> Condition:
+    evidence = f"{node} sends no statement to {server}, because that server no longer offers TLS"
+    restore = by_hand(f"set ssl_cert and ssl_key on {server} again, and restart it")
+    accept = Advice.of(advised.delete_server_key(server), when="the server is meant to have no certificate")
+    return report_not_ready("tls-withdrawn", evidence, restore | accept, server)
+
+
 def report_missing_privileges(server: InstanceKey, privileges: Sequence[str], grants: tuple[str, ...]) -> Condition:
     evidence = f"primacy's recovery account lacks {', '.join(privileges)} on {server}"
     return report_not_ready("privileges-missing", evidence, Advice.of(RunSql(server, grants)), server)

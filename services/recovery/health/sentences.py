@@ -74,6 +74,7 @@ class Sentence(enum.Enum):
     LOSSY_FAILOVER = "A failover now would promote {server}, and may lose the last writes."
     SLOW_FAILOVER = "A failover would take about {span}, because {server} must first apply its relay log."
     LAGGING_SUCCESSOR = "A failover would wait for {server} to apply its relay log, which is {span} behind."
+    NOT_ENCRYPTED = "Passwords and rows reach {servers} without TLS: {remedy}."
     COULD_NOT_REJOIN = "{server} could not rejoin afterwards, because mysql.replication_user is not set."
 
     # Earlier. These follow that word, and end with a `LossPhrase`.

@@ -45,7 +45,7 @@ from services.recovery.health.verdict import (
 )
 from services.shared.advice.advice import NO_ADVICE, Advice, Cost, FreeDisk, StartServer, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
-from services.shared.advice.login import ROUTER_UNCHECKED
+from services.shared.advice.login import ROUTER_UNCHECKED, missing_tls_remedy
 from services.shared.registry.items import moment
 from services.shared.registry.policy import Mode, Policy
 from services.shared.topology.findings import FindingKind
@@ -290,6 +290,7 @@ def _describe_working_writes(health: pb.ClusterHealth, causes: Sequence[Conditio
         why += _predict_failover(health, facts)
     if len({cause.instance for cause in certain_causes if cause.reason in _DAMAGE}) > 1:
         why.append(_Problem([Sentence.ONE_AT_A_TIME()]))
+    why += _describe_missing_tls(facts)
     return _Present(pb.Story.WRITES_WORK, sentence(on_primary=on_primary), why, [*waits, *problems])
 
 
@@ -641,6 +642,13 @@ def _describe_lowered_durability(facts: ClusterFacts) -> Iterator[_Problem]:
     lowered = (recovery for recovery in facts.history if recovery.durability_lowered)
     if any(recovery.end_time and write_time < recovery.end_time for recovery in lowered):
         yield _Problem([Sentence.DURABILITY_LOWERED()])
+
+
+def _describe_missing_tls(facts: ClusterFacts) -> Iterator[_Problem]:
+    """Yield one remark for all servers that cannot encrypt. It raises no alarm, because a failover works."""
+    if servers := [server for server in facts.cluster.servers if server.has_tls is False]:
+        names = format_names([facts.format_name(server.key) for server in servers])
+        yield _Problem([Sentence.NOT_ENCRYPTED(servers=names, remedy=missing_tls_remedy(servers[0]))])
 
 
 def _predict_failover(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem]:

@@ -7,10 +7,11 @@ from typing import Final
 from services.shared.topology.channel import NO_PUBLIC_KEY, TLS_REQUIRED, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
+from services.shared.topology.server import Flavor
 
 ENCRYPT_PASSWORD: Final = "give the channel SOURCE_SSL = 1 or GET_SOURCE_PUBLIC_KEY = 1"  # noqa: S105
 """`caching_sha2_password` needs either for the first login after a restart of the source or a change of the account."""
-ENABLE_TLS: Final = 'set mysql.tls = "required" in primacy.toml, and restart primacy, on one node after the other'
+ENABLE_TLS: Final = 'remove mysql.tls = "off" from primacy.toml, and restart primacy, on one node after the other'
 ROUTER_FAILING: Final = "router-failing"
 """The reason of a condition about a router that cannot connect to a server, or routes to another one."""
 ROUTER_UNCHECKED: Final = "router-unchecked"
@@ -24,7 +25,7 @@ ALLOW_ROUTER: Final = "let the host of the router connect: open the firewall, or
 _HOST_BLOCKED: Final = 1129
 _REMEDIES: Final = {
     (_HOST_BLOCKED,): f"{_UNBLOCK}, which has blocked the node for failed connections; "
-    'if it has require_secure_transport, first set mysql.tls = "required" on the nodes',
+    'if it has require_secure_transport, first remove mysql.tls = "off" on the nodes',
     (1130, 1698): "create primacy's account on {server} for the address of the node, with a password",
     (1820, 1862): "renew the expired password of primacy's account on {server}, with PASSWORD EXPIRE NEVER",
     (3118, 3955, 4151): "unlock primacy's account on {server} with ALTER USER … ACCOUNT UNLOCK",
@@ -32,7 +33,8 @@ _REMEDIES: Final = {
     (1040,): "raise max_connections on {server}, or end idle sessions",
     (1203, 1226): "raise the connection limit of primacy's account on {server}",
     (1142, 1143, 1227, 1370): "give primacy's account on {server} the privileges in docs/reference/accounts.md",
-    (NO_PUBLIC_KEY, TLS_REQUIRED): ENABLE_TLS,
+    (NO_PUBLIC_KEY,): "let the nodes verify {server}: set mysql.tls_ca_file or mysql.server_key_file in primacy.toml",
+    (TLS_REQUIRED,): ENABLE_TLS,
 }
 """By the error numbers of MySQL and MariaDB."""
 _FIRST_SERVER_ERROR: Final = 1000
@@ -40,7 +42,10 @@ _FIRST_SERVER_ERROR: Final = 1000
 _CONNECTION_ERRORS: Final = (2002, 2003, 2005, 2006, 2013)
 
 INCONCLUSIVE_FAILURES: Final = {
-    FailureKind.ACCESS_DENIED: ("it refuses primacy's monitoring account", "correct the account or its password"),
+    FailureKind.ACCESS_DENIED: (
+        "it refuses primacy's monitoring account",
+        "correct the account, or its password in mysql.reader_password_file (if unset, mysql.password_file)",
+    ),
     FailureKind.PRIVILEGE_MISSING: (
         "primacy's monitoring account lacks privileges",
         "grant the privileges listed in docs/reference/accounts.md",
@@ -69,6 +74,14 @@ def own_login_remedy(number: int, server: object) -> str:
     return next((remedy for numbers, remedy in _REMEDIES.items() if number in numbers), "").replace(
         "{server}", str(server)
     )
+
+
+def missing_tls_remedy(server: Instance) -> str:
+    """Return how a server gets TLS in a version that primacy uses."""
+    if server.flavor is Flavor.MARIADB:
+        return "set ssl_cert and ssl_key, or run the agent with --allow-option-file; then restart each server"
+    upgrade = "upgrade to MySQL 5.7.28 or later for TLS 1.2, " if server.version_numbers < (8, 0) else ""
+    return f"{upgrade}set ssl_cert and ssl_key, and restart each server"
 
 
 def refused_login_remedy(channel: ReplicationChannel) -> str:

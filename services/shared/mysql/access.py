@@ -25,7 +25,8 @@ def tls_context(ca_file: Path | None, *, verify_names: bool) -> ssl.SSLContext:
     Raises:
         OSError: The file cannot be read or is not a certificate.
     """
-    context = ssl.create_default_context(cafile=None if ca_file is None else str(ca_file))
+    # Without a file, the default context would load the authorities of the system, which takes 15 ms.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if ca_file is None else ssl.create_default_context(cafile=ca_file)
     context.sslsocket_class = TlsSocket
     # On by default since Python 3.13. The certificates that MySQL generates for itself have no key identifiers.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -64,11 +65,12 @@ class MysqlAccess(ServiceSettings):
     gets it, and it needs `RELOAD`, `PROCESS`, `LOCK TABLES` and `BINLOG MONITOR`."""
     mysql_clone_password_file: Path | None = None
     """File with the password of `mysql.clone_user`."""
-    mysql_tls: TlsMode = "off"
-    """`required`: connect only with TLS; with `mysql.tls_ca_file`, certificates must be signed by it and name the host.
-    `verify_ca`: the same for certificates without host names, such as those that MySQL generates; then any server can
-    impersonate another one. `preferred`: like `required` if the server offers TLS, for fleets in which some servers
-    lack it; an attacker on the network can then disable it."""
+    mysql_tls: TlsMode = "preferred"
+    """`preferred`: use TLS with every server that offers version 1.2 or later. Without `mysql.tls_ca_file`, recovery
+    pins the first certificate of a server, and refuses that server if it later offers no TLS. `required`: connect only
+    with TLS. In both modes, certificates must be signed by `mysql.tls_ca_file`, if that is set, and name the host.
+    `verify_ca`: like `required`, for certificates without host names, such as those that MySQL generates; then any
+    server can impersonate another one. `off`: send passwords in statements, and rows, in clear text."""
     mysql_tls_ca_file: Path | None = None
     """CA certificates that must have signed the servers' certificates, PEM; unset: certificates are not verified."""
     mysql_tls_cert_file: Path | None = None

@@ -6,18 +6,22 @@ A server may be compromised, or another program may have taken its address. PyMy
 
 from __future__ import annotations
 
-import hashlib
 import ipaddress
+import socket
+import ssl
 import struct
 import time
 from collections.abc import Callable, Iterator
-from functools import lru_cache
+from contextlib import suppress
+from functools import lru_cache, partial
+from types import SimpleNamespace
 from typing import Any, Final, cast
 
 import pymysql
 from pymysql.constants import COMMAND
 from pymysql.protocol import FieldDescriptorPacket, MysqlPacket
 
+from services.shared.mysql.pins import NO_KEY, hash_certificate, hash_rsa_key
 from services.shared.mysql.results import MAX_ANSWER, MAX_COLUMNS
 
 _Connection: Any = pymysql.Connection  # The type stubs lack the overridden members.
@@ -41,14 +45,30 @@ _METHODS: Final = frozenset({_NATIVE, _SHA2, "client_ed25519"})
 """Challenge-response methods: the server does not learn the password from the response."""
 _NOT_LOADED: Final = 2059
 _NOT_SECURE: Final = 2061
+_NOT_VERIFIED: Final = (
+    "the server requests the password in clear text, and its identity is not verified: set mysql.tls_ca_file, "
+    "mysql.server_key_file, or mysql.verified_only = false"
+)
+_ABORT_POLL_S: Final = 0.02
 _WANT_KEY: Final = b"\x02"
 """`caching_sha2_password`: the client requests the public key for encrypting the password."""
 _SHOW_KEY: Final = "SHOW GLOBAL STATUS LIKE 'Caching_sha2_password_rsa_public_key'"
 
 
-def _rsa_fingerprint(pem: bytes) -> str:
-    """Return the fingerprint of a public key: the digest of the text in the server's `public_key.pem`."""
-    return "rsa:" + hashlib.sha256(pem.strip() + b"\n").hexdigest()
+class NoCommonTls(Exception):
+    """The server offers optional TLS, but only old versions or ciphers, as MySQL 5.7 does up to 5.7.27."""
+
+
+class CertificateUntrusted(Exception):
+    """The server needs the password itself, and may get it only encrypted with its RSA key, which excludes TLS."""
+
+
+class LoginUnanswered(Exception):
+    """The server has not answered a login in time. The caller owns `connection`, which is still open."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        super().__init__()
+        self.connection = connection
 
 
 def may_be_unverified(address: str, *, verified_only: bool | None) -> bool:
@@ -87,6 +107,8 @@ class Client(_Connection):  # type: ignore[misc]
     restart.
     """
 
+    ctx: Any
+    _sock: Any
     _result: Any
     _ssl_required: bool
     _auth_plugin_name: str
@@ -94,7 +116,14 @@ class Client(_Connection):  # type: ignore[misc]
     _read_timeout: float
 
     def __init__(
-        self, *, verified_only: bool | None, tls_required: bool, verify_key: Callable[[str], str], **options: Any
+        self,
+        *,
+        verified_only: bool | None,
+        tls_required: bool,
+        verify_key: Callable[[str], str],
+        login_timeout_s: float,
+        is_aborted: Callable[[], bool],
+        **options: Any,
     ) -> None:
         """Create a connection; `connect` opens it.
 
@@ -103,32 +132,60 @@ class Client(_Connection):  # type: ignore[misc]
                 `server_public_key`. False: accept a key that the server supplies. None: accept it in private networks.
             tls_required: If there is a TLS context, refuse servers without TLS.
             verify_key: Returns why a key that the server supplies is refused, by its fingerprint; empty = it is not.
+            login_timeout_s: Longest wait for each answer to the login; then `connect` raises `LoginUnanswered`.
+            is_aborted: Returns whether to end that wait early.
             **options: Options of PyMySQL.
         """
         self._verified_only = verified_only
         self._verify_key = verify_key
         self._key_requested = False
         self._uses_sha2 = False
-        self._encrypted = False
+        self._login_timeout_s = login_timeout_s
+        self._is_aborted = is_aborted
+        self.is_encrypted = False
+        self.is_logging_in = False
+        """Whether the server may be checking the login. Then `is_aborted` ends a wait, and the socket stays open."""
         self._received = 0
         self._longest = MAX_ANSWER
         self._described = 0
         self._ends_s: float | None = None
         super().__init__(**options)
         self._ssl_required = self._ssl_required and tls_required
+        if self.ssl:  # The handshake starts when `_sock` is the new socket, so that another thread can shut it down.
+            wrap_socket = partial(self.ctx.wrap_socket, do_handshake_on_connect=False)
+            self.ctx = SimpleNamespace(wrap_socket=wrap_socket, verify_mode=self.ctx.verify_mode)
 
     @property
     def _secure(self) -> bool:
         """Whether PyMySQL may send the password in clear text; it reads this only when it is about to."""
-        if not self._encrypted or self.ctx.verify_mode:
-            return self._encrypted
-        if self._may_be_unverified:
-            self._require_key(self.fingerprint())
-        return self._may_be_unverified
+        if not self.is_encrypted or self.ctx.verify_mode:
+            return self.is_encrypted
+        refusal = self._verify_key(self.certificate) if self._may_be_unverified else _NOT_VERIFIED
+        if refusal and not self._ssl_required:
+            raise CertificateUntrusted
+        if refusal:
+            raise pymysql.OperationalError(KEY_REFUSED if self._may_be_unverified else _NOT_SECURE, refusal)
+        return True
 
     @_secure.setter
     def _secure(self, encrypted: bool) -> None:
-        self._encrypted = encrypted
+        self.is_encrypted = encrypted
+        if encrypted:
+            self._shake_hands()
+
+    def _shake_hands(self) -> None:
+        self.is_logging_in = False
+        if self._is_aborted():
+            raise TimeoutError
+        try:
+            self._sock.do_handshake()
+        except (ssl.SSLEOFError, ssl.SSLSyscallError, ssl.SSLZeroReturnError):
+            raise ConnectionResetError from None
+        except ssl.SSLError:
+            if self._ssl_required or self.ctx.verify_mode:
+                raise
+            raise NoCommonTls from None
+        self.is_logging_in = True
 
     @property
     def server_public_key(self) -> bytes | None:
@@ -138,22 +195,25 @@ class Client(_Connection):  # type: ignore[misc]
     @server_public_key.setter
     def server_public_key(self, pem: bytes | None) -> None:
         if self._key_requested:
-            self._require_key(_rsa_fingerprint(pem or b""))
+            self._require_key(hash_rsa_key(pem or b""))
         self._public_key = pem
 
     def _require_key(self, fingerprint: str) -> None:
         if refusal := self._verify_key(fingerprint):
             raise pymysql.OperationalError(KEY_REFUSED, refusal)
 
-    def fingerprint(self) -> str:
-        """Return the fingerprint of the key that would protect the password; without TLS, only after the login."""
-        if self._encrypted:
-            return "tls:" + hashlib.sha256(self._sock.getpeercert(binary_form=True)).hexdigest()
+    @property
+    def certificate(self) -> str:
+        """The fingerprint of the server's certificate; empty without TLS."""
+        return hash_certificate(self._sock.getpeercert(binary_form=True) or b"") if self.is_encrypted else ""
+
+    def read_rsa_key(self) -> str:
+        """Return the fingerprint of the key that would protect the password without TLS; only after the login."""
         if not self._uses_sha2:
-            return "none"
+            return NO_KEY
         self.query(_SHOW_KEY)
         pem = next((row[1] for row in self._result.rows or ()), "")
-        return _rsa_fingerprint(str(pem).encode()) if pem else "none"
+        return hash_rsa_key(str(pem).encode()) if pem else NO_KEY
 
     @property
     def _may_be_unverified(self) -> bool:
@@ -202,11 +262,7 @@ class Client(_Connection):  # type: ignore[misc]
     def write_packet(self, payload: bytes) -> None:
         """Send a packet; a request for the key that encrypts the password is sent to trusted servers only."""
         if payload == _WANT_KEY and not self._may_be_unverified:
-            raise pymysql.OperationalError(
-                _NOT_SECURE,
-                "the server requests the password in clear text, and its identity is not verified: use TLS with "
-                "mysql.tls_ca_file, set mysql.server_key_file, or set mysql.verified_only = false",
-            )
+            raise pymysql.OperationalError(_NOT_SECURE, _NOT_VERIFIED)
         self._key_requested |= payload == _WANT_KEY
         super().write_packet(payload)
 
@@ -214,7 +270,11 @@ class Client(_Connection):  # type: ignore[misc]
         if self._auth_plugin_name not in _METHODS:
             self._auth_plugin_name = _NATIVE  # The server then requests the authentication method of the account.
         self._uses_sha2 = self._auth_plugin_name == _SHA2
-        super()._request_authentication()
+        self.is_logging_in = True
+        try:
+            super()._request_authentication()
+        finally:
+            self.is_logging_in = False
 
     def _process_auth(self, plugin_name: bytes, auth_packet: Any, handler: Any = None) -> Any:
         method = plugin_name.decode(errors="replace")
@@ -247,8 +307,11 @@ class Client(_Connection):  # type: ignore[misc]
     def _read_some(self, most: int) -> bytes:
         """Return the next bytes of a response; the time limit covers the whole response, not only each pause."""
         try:
-            self._rfile.peek()  # Fills the buffer; `read1` alone would read each part of a packet from the socket.
-            part: bytes = self._rfile.read1(most)
+            if self.is_logging_in:
+                part = self._await_login_answer(most)
+            else:
+                self._rfile.peek()  # Fills the buffer; `read1` alone would read each part of a packet from the socket.
+                part = self._rfile.read1(most)
             now_s = time.monotonic()
             if self._ends_s is None:
                 self._ends_s = now_s + max(_REST_S, self._read_timeout)
@@ -260,3 +323,17 @@ class Client(_Connection):  # type: ignore[misc]
             self._force_close()
             raise pymysql.OperationalError(_LOST, f"Lost connection to MySQL server during query ({error})") from error
         return part
+
+    def _await_login_answer(self, most: int) -> bytes:
+        """Return the next bytes from the socket itself, because its file object is unusable after a timeout."""
+        connection: socket.socket = self._sock
+        end_s, usual_s = time.monotonic() + self._login_timeout_s, connection.gettimeout()
+        connection.settimeout(_ABORT_POLL_S)
+        try:
+            while time.monotonic() < end_s and not self._is_aborted():
+                with suppress(TimeoutError):
+                    return connection.recv(most)
+        finally:
+            connection.settimeout(usual_s)
+        self._sock = None  # Otherwise PyMySQL would close it.
+        raise LoginUnanswered(connection)

@@ -19,22 +19,27 @@ from typing import Final, Protocol, Self
 import pymysql
 from pymysql.constants import CLIENT, COMMAND
 
-from services.shared.mysql.client import Client
+from services.shared.mysql.client import KEY_REFUSED, CertificateUntrusted, Client, LoginUnanswered, NoCommonTls
 from services.shared.mysql.dialect import flavor_of
 from services.shared.mysql.errors import (
     UNKNOWN_HOST,
     AccessDenied,
     ConnectionLost,
+    DowngradeRefused,
     InvalidResponse,
+    KeyRefused,
     MysqlError,
     NotMysql,
     ResultTooLong,
     ServerTimeout,
     ServerUnreachable,
+    StatementFailed,
     error_kind,
     os_error,
     translated,
 )
+from services.shared.mysql.login_attempts import Login, LoginAttempts
+from services.shared.mysql.pins import may_grow, requires_tls
 from services.shared.mysql.results import (
     RECEIVE_SIZE,
     Columns,
@@ -47,6 +52,8 @@ from services.shared.mysql.results import (
     sparing,
 )
 from services.shared.mysql.tcp import ADDRESSES
+from services.shared.runtime.clock import monotonic_s
+from services.shared.topology.channel import TLS_REQUIRED
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -58,6 +65,11 @@ numbers may have fewer digits. A result with its column descriptions is longer, 
 the last result arrives."""
 _IDLE_LIMIT_S: Final = 3600
 """Longer than any pause between statements, so that the server never closes an idle connection."""
+_WRONG_PASSWORD: Final = 1045
+_HANDSHAKES: Final = 2
+"""One failed handshake does not show that a server lacks TLS: it also ends one for which this process was too slow."""
+_TLS_RETRY_S: Final = 600.0
+"""How long logins leave out a TLS handshake that has failed, unless the server's version changes."""
 _SOCKET_OPTIONS: Final = (
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
@@ -95,8 +107,11 @@ class AnswerPending(Exception):
 class KeyPins(Protocol):
     """The keys that servers had at the first login; thread-safe."""
 
-    def is_pinned(self, server: InstanceKey) -> bool:
-        """Return whether a key is pinned for a server."""
+    def pin_of(self, server: InstanceKey) -> str:
+        """Return the pin of a server, see `pins.py`; empty = none."""
+
+    def note_keys(self, server: InstanceKey, certificate: str, rsa_key: str) -> None:
+        """Pin the keys that a login has shown, as far as `with_keys` allows."""
 
     def verify(self, server: InstanceKey, fingerprint: str) -> str:
         """Return why a server with this key must not get the password, empty = it may; its first key is pinned."""
@@ -108,7 +123,7 @@ class ConnectionSettings:
 
     Attributes:
         tls: TLS context shared by all connections, because creating one takes 15 ms of CPU time; None: no TLS.
-        tls_required: With `tls`: refuse servers without TLS.
+        tls_required: With `tls`: refuse servers without TLS. Otherwise only those whose pin has a certificate.
         verified_only: Send the password itself only to verified servers; None: only to these and in private networks.
         server_key: RSA public key of the servers, PEM; empty: not known.
         channels_may_request_keys: Replicas may request the RSA key of a new source, to send the channel's password.
@@ -126,6 +141,8 @@ class ConnectionSettings:
         read_tls: Returns the current TLS context; None: it never changes.
         pins: Checks the keys that unverified servers supply; None: any key is accepted.
         accepted_passwords: The last two passwords with which a login succeeded on any server, the newer one last.
+        attempts: The logins that servers have not answered yet.
+        failed_handshakes: The version of each server whose optional TLS has failed, and the monotonic time of that.
     """
 
     user: str
@@ -147,6 +164,8 @@ class ConnectionSettings:
     read_tls: Callable[[], ssl.SSLContext] | None = field(default=None, compare=False)
     pins: KeyPins | None = field(default=None, compare=False)
     accepted_passwords: list[str] = field(default_factory=list, compare=False, repr=False)
+    attempts: LoginAttempts = field(default_factory=LoginAttempts, compare=False, repr=False)
+    failed_handshakes: dict[InstanceKey, tuple[str, float]] = field(default_factory=dict, compare=False, repr=False)
 
     def current_password(self) -> str:
         """Return the password for a new login."""
@@ -245,6 +264,75 @@ class MysqlConnection:
             accepted[:] = [*(other for other in tuple(accepted) if other != password), password][-2:]
 
     def _log_in(self, password: str) -> None:
+        settings, login = self._settings, Login(self.key, self._settings.user, password)
+        settings.attempts.await_turn(login, settings.read_timeout.total_seconds() / 2, lambda: self._aborted)
+        try:
+            self._open_best_transport(password)
+        except LoginUnanswered as unanswered:
+            raise settings.attempts.keep_unanswered(login, unanswered.connection) from None
+        except KeyRefused:
+            raise
+        except AccessDenied as refusal:
+            settings.attempts.note_refusal(login, refusal)
+            raise
+        settings.attempts.note_success(login)
+        if self._has_offered_tls and not self.is_encrypted:
+            self.quit()
+            problem = (
+                "the server no longer offers TLS, so it gets no statement; give it a certificate, or if it is meant to"
+                f" have none, run `primacy server key delete {self.key}`"
+            )
+            raise DowngradeRefused(str(self.key), KEY_REFUSED, problem)
+
+    @property
+    def _has_offered_tls(self) -> bool:
+        pins = self._settings.pins
+        return self._settings.tls is not None and pins is not None and requires_tls(pins.pin_of(self.key))
+
+    def _open_best_transport(self, password: str) -> None:
+        """Log in with TLS if the settings and the server allow it, and otherwise without."""
+        failures = self._settings.failed_handshakes
+        version, failure_s = failures.get(self.key, ("", 0.0))
+        if version and monotonic_s() < failure_s + _TLS_RETRY_S and not self._has_offered_tls:
+            with suppress(StatementFailed):  # It may have been upgraded since, and may now require TLS.
+                self._open_session(password, with_tls=False)
+            if self.server_version == version:
+                return
+            self.quit()
+        failures.pop(self.key, None)
+        for _ in range(_HANDSHAKES):
+            try:
+                self._open_session(password, with_tls=self._settings.tls is not None)
+            except CertificateUntrusted:
+                self._open_after_rsa_login(password)
+            except NoCommonTls:
+                continue
+            return
+        self._open_session(password, with_tls=False)
+        failures[self.key] = self.server_version, monotonic_s()
+
+    def _open_after_rsa_login(self, password: str) -> None:
+        """Log in with TLS to a MySQL server whose certificate must not get the password.
+
+        Example: the certificate was renewed, and a restart has emptied the cache of `caching_sha2_password`. A login
+        without TLS sends the password encrypted with the pinned RSA key, and no statement. That fills the cache, so
+        the next login with TLS only answers a challenge. The cache is also filled if the server or the account requires
+        TLS, because MySQL checks that after the password.
+        """
+        refusal: MysqlError = ConnectionLost(str(self.key), 2013, "the server keeps asking for the password")
+        try:
+            self._open_session(password, with_tls=False, only_logs_in=True)
+            self.quit()
+        except MysqlError as error:
+            if error.number not in (TLS_REQUIRED, _WRONG_PASSWORD):
+                raise
+            refusal = error
+        try:
+            self._open_session(password, with_tls=True)
+        except (CertificateUntrusted, NoCommonTls):
+            raise refusal from None
+
+    def _open_session(self, password: str, *, with_tls: bool, only_logs_in: bool = False) -> None:
         limit = self._settings.connect_timeout.total_seconds()
         try:
             self._socket, expected = ADDRESSES.connect(self.key, limit, self._settings.max_address_age.total_seconds())
@@ -258,22 +346,38 @@ class MysqlConnection:
         for option in _SOCKET_OPTIONS:
             self._socket.setsockopt(*option)
         try:
-            self._link = self._make_link(password)
+            self._link = self._make_link(password, with_tls=with_tls)
             self._link.connect(self._socket)
+            if self._aborted:
+                raise TimeoutError
+            if only_logs_in:
+                return
             set_up = tuple(filter(None, (_SET_NAMES, session_statement(self.server_version, self._settings))))
             self._link.send_commands(b"".join(map(_command, set_up)))
             for _ in set_up:
                 self._link.read_rows()
             if expected is not None:
                 self._require_identity(expected)
-            pins = self._settings.pins
-            if pins is not None and not self._settings.verified_only and not pins.is_pinned(self.key):
-                # This login did not need the key. The first one that does may already reach another server.
-                pins.verify(self.key, self._link.fingerprint())
+            self._pin_keys(self._link)
+        except LoginUnanswered:
+            self._link = self._socket = None
+            raise
+        except (NoCommonTls, CertificateUntrusted):
+            self.close()
+            raise
         except _CLIENT_FAILURES as error:
             greeted = bool(getattr(self._link, "server_version", ""))
             self.close()
             raise (self._no_mysql() if _is_no_mysql(error, greeted=greeted) else self._translated(error)) from None
+
+    def _pin_keys(self, link: Client) -> None:
+        """Pin keys that this login did not need. The first one that does may already reach another server."""
+        pins = self._settings.pins
+        if pins is None or self._settings.verified_only:
+            return
+        pin = pins.pin_of(self.key)
+        if not pin or (link.is_encrypted and may_grow(pin)):
+            pins.note_keys(self.key, link.certificate, link.read_rsa_key())
 
     def _require_identity(self, expected: Instance) -> None:
         """Close a connection to a stored address and raise `ServerUnreachable`, if another server has that address."""
@@ -293,12 +397,16 @@ class MysqlConnection:
     def _no_mysql(self) -> NotMysql:
         return NotMysql(str(self.key), 0, "the program at this endpoint does not speak the MySQL protocol")
 
-    def _make_link(self, password: str) -> Client:
+    def _make_link(self, password: str, *, with_tls: bool) -> Client:
         settings = self._settings
+        # After a refusal, a delay is most likely the next one. A probe must report that before its own deadline.
+        was_refused = settings.attempts.was_refused(Login(self.key, settings.user, password))
         return Client(
             verified_only=settings.verified_only,
             tls_required=settings.tls_required,
             verify_key=lambda fingerprint: settings.pins.verify(self.key, fingerprint) if settings.pins else "",
+            login_timeout_s=settings.read_timeout.total_seconds() / (2 if was_refused else 1),
+            is_aborted=lambda: self._aborted,
             server_public_key=settings.server_key or None,
             host=self.key.host,
             port=self.key.port,
@@ -309,7 +417,7 @@ class MysqlConnection:
             read_timeout=settings.read_timeout.total_seconds(),
             write_timeout=settings.write_timeout.total_seconds(),
             ssl=settings.tls if settings.read_tls is None else settings.read_tls(),
-            ssl_disabled=settings.tls is None,
+            ssl_disabled=not with_tls,
             client_flag=CLIENT.MULTI_STATEMENTS if settings.multi_statements else 0,
             program_name=settings.program_name,
             autocommit=None,  # `session_statement` sets it without a further round trip.
@@ -569,14 +677,18 @@ class MysqlConnection:
         return "" if self._link is None else str(self._link.get_server_info())
 
     @property
+    def is_encrypted(self) -> bool:
+        return self._link is not None and self._link.is_encrypted
+
+    @property
     def is_open(self) -> bool:
         return self._link is not None and bool(self._link.open)
 
     def abort(self) -> None:
         """Abort whatever runs on this connection, from any thread; the waiting thread gets `ConnectionLost`."""
         self._aborted = True
-        current = self._current_socket()
-        if current is not None:
+        current, link = self._current_socket(), self._link
+        if current is not None and not (link is not None and link.is_logging_in):
             with suppress(OSError):
                 # The descriptor stays open until its own thread closes it, so that no other file can get its number.
                 socket.socket.shutdown(current, socket.SHUT_RDWR)

@@ -55,6 +55,10 @@ class KeyRefused(AccessDenied):
     """The server requested the password with a key that is not pinned, and did not get it."""
 
 
+class DowngradeRefused(KeyRefused):
+    """The server has a pinned certificate, but no longer offers TLS."""
+
+
 class PrivilegeMissing(MysqlError):
     """The account lacks a privilege for a statement."""
 
@@ -100,7 +104,7 @@ def translated(error: Exception, endpoint: str, *, aborted: bool) -> MysqlError:
     if number in _UNREACHABLE and isinstance(cause, ConnectionError):
         return ConnectionLost(endpoint, cause.errno or number, "the connection ended in the handshake")
     if number == TLS_REQUIRED:
-        problem = 'the server accepts only TLS: set mysql.tls = "required" in the configuration of primacy'
+        problem = 'the server accepts only TLS: remove mysql.tls = "off" from the configuration of primacy'
     return error_kind(number)(endpoint, number, problem)
 
 

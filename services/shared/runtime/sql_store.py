@@ -88,8 +88,8 @@ def open_store(url: str, tables: sa.MetaData, migrations: Path, version_table: s
     """Connect and upgrade the schema.
 
     Args:
-        url: SQLAlchemy URL: SQLite (`sqlite://` alone = in memory), or `mysql+pymysql://`, with TLS if it has options
-            for that (`?ssl_ca=/etc/ca.pem`).
+        url: SQLAlchemy URL: SQLite (`sqlite://` alone = in memory), or `mysql+pymysql://`, with TLS if the server
+            offers it; `?ssl_ca=/etc/ca.pem` requires and verifies that.
         tables: The schema at the revision `newest`.
         migrations: Directory of the service's Alembic migrations.
         version_table: Table for the current schema revision.
@@ -113,8 +113,7 @@ def open_store(url: str, tables: sa.MetaData, migrations: Path, version_table: s
 def make_engine(url: str) -> sa.Engine:
     """Return an engine with timeouts of a few seconds."""
     if not url.startswith("sqlite"):
-        encrypted = any(option.startswith("ssl") for option in sa.make_url(url).query)
-        options = {"connect_timeout": 2, "read_timeout": 5, "write_timeout": 5, "ssl_disabled": not encrypted}
+        options = {"connect_timeout": 2, "read_timeout": 5, "write_timeout": 5}
         return sa.create_engine(url, pool_size=1, max_overflow=1, pool_pre_ping=True, connect_args=options)
     # An in-memory database needs a single connection: otherwise each thread would have its own database.
     pool = {} if sa.make_url(url).database else {"poolclass": StaticPool}

@@ -207,6 +207,8 @@ class Instance(Value, frozen=True):
     """Changes whenever its applier may have skipped a transaction; empty = it shows no such trace."""
     verified_address: str = ""
     """The IP address at which its last successful probe reached it; empty = not read since discovery started."""
+    has_tls: bool | None = None
+    """Whether the connection of its last successful probe used TLS; None = not read, or `mysql.tls` is off."""
 
     @property
     def address(self) -> InstanceKey | None:

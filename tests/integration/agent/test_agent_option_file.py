@@ -16,6 +16,7 @@ from lab.eventually import eventually
 from lab.nodes.agent import Agent, agent_of, loopback_settings, reports
 from lab.nodes.operator import is_read_only, named_shop, suite_of
 from services.shared.mysql.option_file import parse_options
+from tests.integration.recovery.test_server_keys import is_encrypted, with_defaults
 from tests.integration.suite.test_suite_upgrades import command_for
 from tests.integration.suite.test_suite_verdict import expect
 
@@ -121,3 +122,40 @@ async def test_file_is_installed_only_if_the_server_would_start_with_it(tmp_path
     request.write_text(json.dumps({"options": {"read_only": "ON", "sync_binlog": "1"}}))
     assert "would not start with it" in await agent.before_start(port)
     assert file.read_text() == installed
+
+
+async def test_server_gets_a_certificate_unless_its_administrator_has_decided_on_tls(lab: Lab, tmp_path: Path) -> None:
+    server = (await lab.deploy("p", flavor=Flavor.MARIADB, version="10.11")).primary
+    file, own_file = tmp_path / "zz-primacy.cnf", tmp_path / "50-server.cnf"
+    settings = allowing(file) | {"data_dir": str(server.data)}
+    agent = Agent(tmp_path / "agent", loopback_settings(tmp_path, ["127.0.0.1"], [server.port], **settings))
+    # The real program, as on a host whose main option file includes the others.
+    own_file.write_text(f"[mysqld]\n!includedir {tmp_path}/conf.d\n")
+    (tmp_path / "conf.d").mkdir()
+    program = agent.directory / "bin/mariadbd"
+    reading = f'case $1 in --print-defaults) set -- --defaults-file={own_file} "$@";; esac\nexec '
+    program.write_text(program.read_text().replace("exec ", reading))
+
+    await agent.before_start(server.port)
+    (tmp_path / "conf.d/zz-primacy.cnf").symlink_to(file)
+    certificate = tmp_path / "zz-primacy-tls.pem"
+    assert file.read_text().endswith(f"[mysqld]\nssl_cert = {certificate}\n")
+    assert certificate.stat().st_mode & 0o077 == 0
+    await server.shutdown()
+    await server.start(f"--ssl_cert={certificate}")
+    assert is_encrypted(server, with_defaults(server, tmp_path))
+    first = certificate.read_bytes(), file.read_text()
+    assert "wrote" not in await agent.before_start(server.port)
+    assert (certificate.read_bytes(), file.read_text()) == first
+
+    usual = own_file.read_text()
+    for decision in ("ssl-cert = /etc/mysql/own.pem", "skip_ssl", "loose-ssl = 0"):
+        own_file.write_text(f"[mariadbd]\n{decision}\n{usual}")
+        await agent.before_start(server.port)
+        assert not file.exists()
+
+    own_file.write_text(usual)
+    await agent.before_start(server.port)
+    assert "keeps ssl_cert" in await agent.remove_package()
+    assert f"ssl_cert = {certificate}\n" in (tmp_path / "zz-kept-settings.cnf").read_text()
+    assert certificate.read_bytes() == first[0]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import uuid
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from lab.nodes.outcome import assert_failed_over, source_of
 from lab.nodes.suite import Suite
 from lab.proxy import TcpProxy
 from tests.support.hostile_server import reading_replicas
+from tests.support.server_certificates import certificate_of, delete_keys, rsa_key_of
 
 
 @pytest.mark.mysql
@@ -31,8 +31,7 @@ async def test_only_accepted_servers_get_logins_and_their_keys_stay_pinned(tmp_p
                 async def is_pinned(server: LabInstance) -> bool:
                     request = registry_pb2.ListServerKeysRequest(instance=server.endpoint)
                     pins = (await node.registry.ListServerKeys(request, timeout=5)).server_keys
-                    digest = hashlib.sha256((server.data / "public_key.pem").read_bytes().rstrip(b"\0")).hexdigest()
-                    return [pin.fingerprint for pin in pins] == [f"rsa:{digest}"]
+                    return [pin.fingerprint for pin in pins] == [f"{certificate_of(server)} {rsa_key_of(server)}"]
 
                 await suite.settled(fleet)
                 await eventually(lambda: is_pinned(fleet.primary), within=30, message=suite.logs)
@@ -40,8 +39,7 @@ async def test_only_accepted_servers_get_logins_and_their_keys_stay_pinned(tmp_p
                 await eventually(lambda: is_pinned(rebuilt), within=30, message=suite.logs)
                 node.kill()
                 await rebuilt.shutdown()
-                for file in rebuilt.data.glob("*_key.pem"):
-                    file.unlink()
+                delete_keys(rebuilt)
                 await rebuilt.start()
                 await rebuilt.execute("START REPLICA")
                 node.start()

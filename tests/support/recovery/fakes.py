@@ -313,5 +313,6 @@ def recovery_node(
             lambda: Rewinds(RecoveryApp(node)),
         ),
         refresh,
+        lambda _: asyncio.sleep(0),
     )
     return node

@@ -32,6 +32,7 @@ from services.consensus.core.state.commands import ItemMask, PutItem, RegisterRe
 from services.consensus.core.state.encoded_fields import fields_by_number
 from services.consensus.core.state.rows import ITEMS, REVISIONS, Change, ChangeIndex, Row, RowsOf, delete, put
 from services.shared.mapping import milliseconds_to_time
+from services.shared.mysql.pins import extends
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import DEFAULT_POLICY, Policy, effective_policy, values_of
 from services.shared.runtime.errors import DomainError
@@ -144,7 +145,7 @@ def _alias_taken(name: Item, names: Mapping[str, Item]) -> DomainError | None:
 
 
 def _other_key_pinned(pin: Item, pins: Mapping[str, Item]) -> DomainError | None:
-    if pins.get(pin.key, pin).value.fingerprint != pin.value.fingerprint:
+    if not extends(pin.value.fingerprint, pins.get(pin.key, pin).value.fingerprint):
         return Contradiction("fingerprint", f"is not the one that is pinned for {pin.key}")
     return None
 

@@ -154,7 +154,7 @@ def _block_and_promote(run: Run) -> Procedure[StepResult]:
         if not run.is_done(StepKind.DEMOTE) and run.recovery.last_step(StepKind.BLOCK) is None:
             if find_channel(target, primary.key) is None:  # A power cut may have restored an older channel.
                 raise Abort(f"nothing was blocked: {target.key} no longer replicates from {primary.key}")
-            demotion = () if is_pair else (demote_step(primary, target),)
+            demotion = () if is_pair else (demote_step(primary, target, run.cluster.servers),)
             keep_up = CatchUpCommand(catch_up, target=primary.executed_gtid_set, keeps_up=True)
             results = yield Together((keep_up, *demotion))
             for step, step_result in zip((catch_up, *demotion), results, strict=True):

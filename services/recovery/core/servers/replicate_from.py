@@ -8,8 +8,8 @@ A re-point must not change any setting of the channel; differences between two r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import fields
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import fields, replace
 from datetime import timedelta
 from typing import Final
 
@@ -64,6 +64,14 @@ def get_configured_delay(instance: Instance) -> timedelta:
     return max((channel.sql_delay for channel in instance.channels), default=timedelta())
 
 
+def with_tls_if_offered(template: ReplicationChannel, members: Iterable[Instance]) -> ReplicationChannel:
+    """Return the template for a new channel, with TLS if every member has it: any of them may become its source."""
+    if template.tls or {member.has_tls for member in members} - {None} != {True}:
+        return template
+    # The TLS options of the template were never in use, so they may not work.
+    return replace(template, tls=True, settings=template.settings and replace(template.settings, tls_profile=None))
+
+
 def _list_refusals(replica: Instance, source: Instance, policy: Policy, promoted: bool) -> Iterator[str]:
     if replica.key == source.key:
         yield "it is the same instance"
@@ -85,6 +93,10 @@ def _list_refusals(replica: Instance, source: Instance, policy: Policy, promoted
     # MariaDB has no server UUID; primacy derives one from the server ID and the endpoint.
     if replica.flavor is not Flavor.MARIADB and replica.server_uuid and replica.server_uuid == source.server_uuid:
         yield f"it has the same server UUID as {source.key}"
+    # MariaDB connects without TLS then. MySQL 5.7 may offer its replicas versions of TLS that primacy does not use.
+    offers_no_tls = source.has_tls is False and source.flavor is not Flavor.MARIADB and source.version_numbers >= (8, 0)
+    if offers_no_tls and replica.has_tls and any(channel.tls for channel in replica.channels_in_use):
+        yield f"its channel requires TLS, and {source.key} has no certificate"
     source_delay = get_configured_delay(source)
     if get_configured_delay(replica) < source_delay and source_delay > policy.reasonable_maintenance_lag:
         yield f"{source.key} is delayed by {source_delay.total_seconds():g} s, more than it"

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import timedelta
 
 from services.recovery.core.model.operations import ChangeSource, Operations, ResetReplica, StopReplica
 from services.recovery.core.model.sequences import NOT_YET_KNOWN, create_channel, remove_channels
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.servers.positions import find_channel
+from services.recovery.core.servers.replicate_from import with_tls_if_offered
 from services.recovery.core.steps.command import Command
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -22,10 +24,11 @@ class DemoteCommand(Command):
     phase = "prepare"
 
 
-def demote_step(primary: Instance, target: Instance) -> Step:
+def demote_step(primary: Instance, target: Instance, members: Iterable[Instance]) -> Step:
     """Return the step that configures the old primary's channel from the target, while the primary is writable."""
     template_channel = find_channel(target, primary.key)
     assert template_channel is not None, "the candidate replicates from it"
+    template_channel = with_tls_if_offered(template_channel, members)
     operations = (*_drop_left_over_operations(primary), _build_reverse_channel(primary, target.key, template_channel))
     undo = StopReplica(channel=""), ResetReplica()  # A restart of the server starts the channel.
     return make_step(primary, StepKind.DEMOTE, operations, undo=undo)

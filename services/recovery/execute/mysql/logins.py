@@ -37,6 +37,7 @@ from services.recovery.health.accounts import (
 )
 from services.recovery.health.readiness import (
     report_changed_key,
+    report_downgrade,
     report_events_would_stop,
     report_failed_login,
     report_missing_privileges,
@@ -47,7 +48,7 @@ from services.recovery.health.readiness import (
     report_writable_start,
     report_wrong_password,
 )
-from services.shared.mysql.errors import KeyRefused, MysqlError
+from services.shared.mysql.errors import DowngradeRefused, KeyRefused, MysqlError
 from services.shared.mysql.privileges import (
     Task,
     grant_statement,
@@ -349,6 +350,8 @@ class LoginChecks:
                 (scheduler,) = session.query(_SCHEDULER, within=_TIMEOUT)[0]
                 users = [ReplicationUser.of(row) for row in rows]
                 return _Login(users, refusal, events_grant, disabled_events, scheduler["state"] == "ON")
+        except DowngradeRefused:
+            return report_downgrade(self._node.name, server.key)
         except KeyRefused:
             return report_changed_key(self._node.name, server.key)
         except MysqlError as error:

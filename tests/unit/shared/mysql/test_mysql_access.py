@@ -21,7 +21,8 @@ from services.shared.mysql.client import may_be_unverified
     [
         pytest.param({}, None, id="nothing"),
         pytest.param({"mysql_tls": "required", "mysql_tls_ca_file": "ca.pem"}, True, id="authority"),
-        pytest.param({"mysql_tls_ca_file": "ca.pem"}, None, id="authority-without-tls"),
+        pytest.param({"mysql_tls_ca_file": "ca.pem"}, True, id="authority-alone"),
+        pytest.param({"mysql_tls": "off", "mysql_tls_ca_file": "ca.pem"}, None, id="authority-without-tls"),
         pytest.param({"mysql_server_key_file": "ca.pem"}, True, id="key"),
         pytest.param({"mysql_server_key_file": "ca.pem", "mysql_verified_only": False}, False, id="switched-off"),
         pytest.param({"mysql_verified_only": True}, True, id="switched-on"),
@@ -37,7 +38,7 @@ def test_servers_have_to_prove_who_they_are_where_they_can(
     settings = RecoverySettings(mysql_password_file=tmp_path / "password", **files)  # type: ignore[arg-type]
     connection = settings.connection(timedelta(seconds=1))
     assert connection.verified_only is verified_only
-    assert settings.verifies_servers is ("mysql_tls" in given)
+    assert settings.verifies_servers is (given.get("mysql_tls") == "required")
     assert connection.channels_may_request_keys is (given.get("mysql_verified_only") is not True)
 
 

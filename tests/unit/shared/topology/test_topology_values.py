@@ -332,6 +332,7 @@ FULL = Instance(
     shortfalls=(Shortfall(Lack.ACCOUNT, "the account app@% is missing", "app@%"),),
     skip_trace="1700000000/3",
     verified_address="10.0.0.1",
+    has_tls=False,
     has_complete_log=True,
     state_before_writes="0-1-5",
     role=Role.REPLICA,

@@ -43,6 +43,7 @@ from services.recovery.core.procedures.repoint import (
     plan_move_by_position,
 )
 from services.recovery.core.safety.durability import is_acknowledging
+from services.recovery.core.servers.replicate_from import with_tls_if_offered
 from services.recovery.core.steps.change import change_step
 from services.shared.mysql.change_source import LATER
 from services.shared.mysql.foreign_writes import foreign_writes
@@ -317,6 +318,7 @@ def plan_co_primary(context: ChangeContext) -> ChangePlan:
             f"no replication account is known for {primary.key}; set mysql.replication_user and "
             "its password file, or a query, or grant primacy's account SELECT on mysql.slave_master_info",
         )
+    channel = with_tls_if_offered(channel, context.cluster.servers)
     attach = sequences.create_channel(primary, replica.key).with_settings_from(channel, user), StartReplica(channel="")
     try:
         render_sql(attach, dialect_of(primary))

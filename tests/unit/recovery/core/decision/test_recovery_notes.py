@@ -33,7 +33,7 @@ from tests.support.recovery.topologies import (
 )
 
 UP, A = primary(reading=READ), replica("a")
-DEMOTE, BLOCK = (replace(step, state=StepState.DONE) for step in (demote_step(UP, A), block_step(UP)))
+DEMOTE, BLOCK = (replace(step, state=StepState.DONE) for step in (demote_step(UP, A, ()), block_step(UP)))
 FREEZE = Step(0, StepKind.FREEZE, A.key, undo=(StartReplica(),), state=StepState.DONE)
 PROMOTE = replace(promote_step(A, UP), state=StepState.UNKNOWN)
 RESTORE = Step(0, StepKind.RESTORE, P, state=StepState.DONE)
