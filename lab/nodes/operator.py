@@ -60,7 +60,14 @@ class Operator:
         await eventually(has_roles, within=60, message=lambda: f"{seen} != {expected}\n{self._suite.logs()}")
 
 
-def suite_of(fleet: Fleet, directory: Path, seeds: Sequence[str] = (), clock: WallClock | None = None) -> Suite:
+def suite_of(
+    fleet: Fleet,
+    directory: Path,
+    seeds: Sequence[str] = (),
+    clock: WallClock | None = None,
+    *,
+    asynchronous: bool = False,
+) -> Suite:
     """Return one node that has every server as a seed, unless some are named, and knows the replication account."""
     account = fleet.credentials.replication
     settings = {
@@ -71,7 +78,14 @@ def suite_of(fleet: Fleet, directory: Path, seeds: Sequence[str] = (), clock: Wa
     }
     if clock is not None:
         settings |= clock.environment
-    return Suite(fleet, directory / "suite", nodes=1, seeds=seeds or fleet.endpoints, settings=settings)
+    return Suite(
+        fleet,
+        directory / "suite",
+        nodes=1,
+        seeds=seeds or fleet.endpoints,
+        settings=settings,
+        asynchronous=asynchronous,
+    )
 
 
 async def named_shop(suite: Suite, fleet: Fleet) -> Operator:

@@ -49,6 +49,7 @@ from lab.uplink import Uplink
 from services.ctl.up.layout import PORT_STEP, ServiceSpec, SuiteOptions, nodes_of, suite_services
 from services.discovery.publisher import GATHER_S
 from services.shared.registry.items import FLEET
+from services.shared.registry.policy import LossRule
 from services.shared.runtime.config.nodes import LAST_OFFSET, RAFT_OFFSET, NodeAddress, Service
 from services.shared.runtime.config.values import ALL_SERVICES, CONFIG_VARIABLE
 from services.shared.runtime.interpreter import PYTHON
@@ -313,6 +314,7 @@ class Suite:
         linked: bool = False,
         seeds: Sequence[str] | None = None,
         policy: str = "act",
+        asynchronous: bool = False,
         settings: Mapping[str, str] | None = None,
         settings_for: Mapping[int, Mapping[str, str]] | None = None,
         default_timers: bool = False,
@@ -328,12 +330,14 @@ class Suite:
             linked: Put a proxy between each two members of the Raft group, for `isolate`.
             seeds: Servers to discover from the start.
             policy: `act` or `observe`.
+            asynchronous: Decline the default durability, with the loss rule `availability-first` for the fleet.
             settings: Further settings of every service, with their full names.
             settings_for: More of them for single nodes, by their number.
             default_timers: Elections and leases are as short as in production.
             forked: False = each service starts its own interpreter, which is slow, but needs the memory of production.
             checkout: As of `ForkedProcess`.
         """
+        self._asynchronous = asynchronous
         self._forked = forked
         self._checkout = checkout
         self._linked = linked
@@ -364,6 +368,8 @@ class Suite:
             for node in self.nodes:
                 self._stack.push_async_callback(node.close)
                 node.start()
+            if self._asynchronous:
+                await self._decline_default()
         except BaseException:
             await self._stack.aclose()  # Else the warnings about open sockets fail a later test.
             raise
@@ -431,12 +437,23 @@ class Suite:
         await eventually(is_raised, within=60, message=self.logs)
 
     async def set_policy(self, **values: Any) -> None:
-        """Replace the policy of the fleet."""
+        """Replace the policy of the fleet. An asynchronous suite stays so, unless the values say otherwise."""
+        if self._asynchronous and not values.keys() & {"durability", "loss_rule"}:
+            values["loss_rule"] = LossRule.AVAILABILITY_FIRST
         request = registry_pb2.SetPolicyRequest(
             request_id=str(uuid.uuid4()), owner="test", reason="setup", policy=policy_item(FLEET, **values)
         )
         request.update_mask.paths.append("*")
         await (await self.leader(within=60)).registry.SetPolicy(request, timeout=10)
+
+    async def _decline_default(self) -> None:
+        """Store the loss rule as soon as there is a leader, which is before it has found a primary."""
+
+        async def is_stored() -> bool:
+            await self.set_policy()
+            return True
+
+        await eventually(is_stored, within=60, retry_on=grpc.aio.AioRpcError, message=self.logs)
 
     async def discover(self, instance: LabInstance) -> None:
         """Let every running node discover a topology from one of its servers."""

@@ -12,10 +12,11 @@ server, and sets primacy up with the commands that users run: see `world.py`.
 from lab.sites.deployment import Sites, deploy, require_privileges
 from lab.sites.network import SITES, subnet
 from lab.sites.node import CLUSTER
-from lab.sites.server import SQL_ERRORS, Layout, OptionFile, SemiSync, Server
+from lab.sites.server import ASYNCHRONOUS, SQL_ERRORS, Layout, OptionFile, SemiSync, Server
 from lab.sites.world import Environment, Naming, World, install_world
 
 __all__ = [
+    "ASYNCHRONOUS",
     "CLUSTER",
     "SITES",
     "SQL_ERRORS",

@@ -122,8 +122,12 @@ class Sites:
         await self._create_secrets()
         primary = await self._start_cluster()
         self._start_nodes(primary, await self._serve_rebuild_hook())
+        await self._set_fleet_policy()
         await eventually(self.is_monitored, within=START_S, retry_on=NodeUnavailable, message=self._log_tails)
         await self.require(f"cluster name set {primary} {CLUSTER}")
+
+    async def _set_fleet_policy(self) -> None:
+        """Store the policy before the cluster is published, so that the default durability changes no server."""
         if self.layout.fleet_policy:
             await self.require(f"policy set fleet {self.layout.fleet_policy} --reason installation")
 

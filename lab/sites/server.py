@@ -54,6 +54,10 @@ class OptionFile(enum.Enum):
     ALL_WRITABLE = enum.auto()
 
 
+ASYNCHRONOUS: Final = "--loss availability-first"
+"""The `fleet_policy` that declines the default durability, and keeps the semi-sync settings of the servers."""
+
+
 @dataclass(frozen=True, slots=True)
 class Layout:
     """A cluster and its clients.

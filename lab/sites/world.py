@@ -127,13 +127,12 @@ class World(Sites):
         self.accounts[self.credentials.replication.user] = self.credentials.replication
         primary = await self._start_cluster()
         await self._init(await self._serve_rebuild_hook())
+        await self._set_fleet_policy()
         await primary.sql(*self.account_statements())
         for site in self.layout.node_sites[1:]:
             await self._join(site)
         await eventually(self.is_monitored, within=START_S, retry_on=NodeUnavailable, message=self._log_tails)
         await self.require(f"cluster name set {primary} {CLUSTER}")
-        if self.layout.fleet_policy:
-            await self.require(f"policy set fleet {self.layout.fleet_policy} --reason installation")
 
     async def add_cluster(self, spec: InstanceSpec) -> Server:
         """Start the primary of another cluster, with primacy's accounts. It is not among `servers`, nor discovered."""

@@ -123,7 +123,7 @@ class DirectoryFollower:
         if primary not in self._effective:
             host, _, port = primary.endpoint.rpartition(":")
             key = InstanceKey(host, int(port))
-            policy = effective_policy(self.registry.policies, Policy(), primary.cluster_id, key)
+            policy = effective_policy(self.registry, primary.cluster_id, key)
             self._effective[primary] = policy
         return self._effective[primary]
 

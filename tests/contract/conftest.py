@@ -60,7 +60,7 @@ async def staging(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Sta
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")
         settings = {f"PRIMACY_CONSENSUS_{name.upper()}": value for name, value in STEADY.items()}
-        async with Suite(fleet, tmp_path_factory.mktemp("staging"), settings=settings) as suite:
+        async with Suite(fleet, tmp_path_factory.mktemp("staging"), settings=settings, asynchronous=True) as suite:
             await suite.settled(fleet)
             for node in suite.nodes:
                 await eventually(partial(_healthy, node), within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
 from lab import Flavor
-from lab.sites import Layout, OptionFile, SemiSync
+from lab.sites import ASYNCHRONOUS, Layout, OptionFile, SemiSync
 
 ROUNDS_PER_CLUSTER: Final = 10
 
@@ -24,24 +24,48 @@ _MANAGED: Final = "--durability strict-cross-site --rebuild-automatically"
 LAYOUTS: Final = (
     Layout("managed", stock_channels=True, fleet_policy=_MANAGED),
     Layout("mariadb-managed", flavor=_MARIADB, option_file=OptionFile.ALL_READ_ONLY, fleet_policy=_MANAGED),
-    Layout("semi-sync", semi_sync=_SEMI_SYNC),
-    Layout("mariadb-stock", flavor=_MARIADB, stock_channels=True, sync_binlog=0),
-    Layout("strict-privileged", semi_sync=_STRICT, privileged_clients=True),
-    Layout("mariadb-one-file", flavor=_MARIADB, semi_sync=_SEMI_SYNC, option_file=OptionFile.ALL_READ_ONLY),
-    Layout("pair", _PAIR, semi_sync=_SEMI_SYNC, option_file=OptionFile.ALL_READ_ONLY),
-    Layout("mariadb-privileged", flavor=_MARIADB, option_file=OptionFile.ALL_READ_ONLY, privileged_clients=True),
-    Layout("stock", semi_sync=_SEMI_SYNC, stock_channels=True, option_file=OptionFile.ALL_WRITABLE),
-    Layout("mariadb-strict", flavor=_MARIADB, semi_sync=_STRICT),
-    Layout("unsynced-delayed", "p@dc1 -> r1@dc2 r2@dc3{delay=2}", option_file=OptionFile.ALL_READ_ONLY, sync_binlog=0),
-    Layout("mariadb-intermediate", "p@dc1 -> r1@dc1 r2@dc2(r3@dc3)", _MARIADB, _SEMI_SYNC),
-    Layout("co-primaries", co_primary="r1"),
-    Layout("mariadb-pair", _PAIR, _MARIADB, option_file=OptionFile.ALL_WRITABLE),
+    Layout("semi-sync", semi_sync=_SEMI_SYNC, fleet_policy=ASYNCHRONOUS),
+    Layout("mariadb-stock", flavor=_MARIADB, stock_channels=True, sync_binlog=0, fleet_policy=ASYNCHRONOUS),
+    Layout("strict-privileged", semi_sync=_STRICT, privileged_clients=True, fleet_policy=ASYNCHRONOUS),
+    Layout(
+        "mariadb-one-file",
+        flavor=_MARIADB,
+        semi_sync=_SEMI_SYNC,
+        option_file=OptionFile.ALL_READ_ONLY,
+        fleet_policy=ASYNCHRONOUS,
+    ),
+    Layout("pair", _PAIR, semi_sync=_SEMI_SYNC, option_file=OptionFile.ALL_READ_ONLY, fleet_policy=ASYNCHRONOUS),
+    Layout(
+        "mariadb-privileged",
+        flavor=_MARIADB,
+        option_file=OptionFile.ALL_READ_ONLY,
+        privileged_clients=True,
+        fleet_policy=ASYNCHRONOUS,
+    ),
+    Layout(
+        "stock",
+        semi_sync=_SEMI_SYNC,
+        stock_channels=True,
+        option_file=OptionFile.ALL_WRITABLE,
+        fleet_policy=ASYNCHRONOUS,
+    ),
+    Layout("mariadb-strict", flavor=_MARIADB, semi_sync=_STRICT, fleet_policy=ASYNCHRONOUS),
+    Layout(
+        "unsynced-delayed",
+        "p@dc1 -> r1@dc2 r2@dc3{delay=2}",
+        option_file=OptionFile.ALL_READ_ONLY,
+        sync_binlog=0,
+        fleet_policy=ASYNCHRONOUS,
+    ),
+    Layout("mariadb-intermediate", "p@dc1 -> r1@dc1 r2@dc2(r3@dc3)", _MARIADB, _SEMI_SYNC, fleet_policy=ASYNCHRONOUS),
+    Layout("co-primaries", co_primary="r1", fleet_policy=ASYNCHRONOUS),
+    Layout("mariadb-pair", _PAIR, _MARIADB, option_file=OptionFile.ALL_WRITABLE, fleet_policy=ASYNCHRONOUS),
 )
 
 _SOAKED: Final = (
     Layout("three", fleet_policy=_MANAGED),
     Layout("pair", _PAIR, fleet_policy="--durability strict --degrade-after 5s --rebuild-automatically"),
-    Layout("async"),
+    Layout("async", fleet_policy=ASYNCHRONOUS),
 )
 SOAK_LAYOUTS: Final = {
     name: replace(layout, name=name, flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, stock_channels=True)

@@ -16,6 +16,7 @@ from lab.topology import InstanceSpec
 from services.shared.runtime.rpc.assembly import Api
 from tests.simulation.agent import Agent
 from tests.simulation.checker import Checker
+from tests.simulation.checker.orders import DEFAULT_POLICY
 from tests.simulation.clients import Application, Router
 from tests.simulation.cluster import Cluster
 from tests.simulation.copies import RebuildHook
@@ -66,6 +67,9 @@ class Fleet:
         profile = "lan" if scenario.seed % 10 == 0 and scenario.wan_delay_s < 0.01 else "wan"
         self.installation = Installation(world, seeds, profile, self.checker, self.checker.on_applied)
         self.installation.sites = SITES[-scenario.node_count :]
+        self.installation.declines_default = not scenario.has_default_durability
+        if scenario.has_default_durability:
+            self.checker.orders.policies[:] = [DEFAULT_POLICY]
         self.installation.is_watched = scenario.is_watched
         self.installation.labels_query = scenario.labels_query
         self.installation.compares = any(event.fault in COMPARED for event in scenario.events)

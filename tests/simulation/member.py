@@ -13,6 +13,7 @@ from typing import Any, Final
 from google.rpc import status_pb2
 from primacy.consensus.v1 import raft_pb2
 
+from lab.nodes.registry_items import policy_item
 from services.consensus.app import MemberIdentity
 from services.consensus.assemble import ConsensusPorts, assemble
 from services.consensus.core.errors import OutcomeUnknown
@@ -20,8 +21,11 @@ from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.model import BootState, Configuration, LogMark
 from services.consensus.core.raft.outputs import Outgoing
 from services.consensus.core.raft.status import Unreached
+from services.consensus.core.state.commands import Origin, PutItem
 from services.consensus.core.state.group import GroupTable, PeerInfo
 from services.consensus.core.state.machine import Machine, Mark
+from services.consensus.core.state.registry import FLEET as FLEET_KEY
+from services.consensus.core.state.registry import POLICY, Registry
 from services.consensus.member_loop import MemberLoop
 from services.consensus.ports import Probed, Written
 from services.consensus.server import DOMAIN, ERRORS
@@ -30,6 +34,8 @@ from services.consensus.store.loading import BOOTSTRAP
 from services.consensus.store_health import StoreWatch
 from services.consensus.store_writes import StoreWrite
 from services.consensus.transport.forward import ForwardHandler, MethodTable
+from services.shared.registry.items import FLEET
+from services.shared.registry.policy import LossRule
 from services.shared.runtime.clock import wall_clock_ms
 from services.shared.runtime.errors import NoLeader
 from services.shared.runtime.rpc.forwarding import Forwarded
@@ -40,11 +46,19 @@ from tests.simulation.processes import Process
 _SYNC_S: Final = 0.001
 
 
-def new_store(settings: ConsensusSettings) -> ModelStore:
-    """Return the store of a member of a new group, which has activated its newest version."""
+def new_store(settings: ConsensusSettings, *, declines_default: bool) -> ModelStore:
+    """Return the store of a member of a new group, which has activated its newest version.
+
+    With `declines_default`, the fleet has the loss rule `availability-first` before any server is found.
+    """
     mark = Mark(BOOTSTRAP.index, BOOTSTRAP.term, configuration=settings.configuration(), configuration_index=1)
     store = ModelStore(mark, BOOTSTRAP, BOOTSTRAP.term)
     store.rows.apply(GroupTable({}).raise_version(BOOTSTRAP.index, settings.max_group_version)[0])
+    if declines_default:
+        policy = policy_item(FLEET, loss_rule=LossRule.AVAILABILITY_FIRST)
+        policy.ClearField("written")
+        command = PutItem(Origin(owner="installer"), kind=POLICY, key=FLEET_KEY, data=policy.SerializeToString())
+        store.rows.apply(Registry({}).write(BOOTSTRAP.index, 0, command)[0])
     return store
 
 

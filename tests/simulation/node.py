@@ -95,6 +95,7 @@ class Installation:
     is_watched: bool = False
     labels_query: str = ""
     compares: bool = False
+    declines_default: bool = True
     hook_points: tuple[str, ...] = ("rebuild",)
 
     def process_on(self, host: str, program: str = "") -> Process:
@@ -129,7 +130,7 @@ class Node:
             for number, name in enumerate(installation.sites, start=1)
         )
         self._consensus_settings = _settings(ConsensusSettings, site, members=members, profile=installation.profile)
-        self._log = new_store(self._consensus_settings)
+        self._log = new_store(self._consensus_settings, declines_default=installation.declines_default)
         self._instances = _DiscoveryStore()
 
     def __repr__(self) -> str:

@@ -24,8 +24,6 @@ from tests.simulation.circumstances import Circumstance, Moment
 
 AN_HOUR_S: Final = 3600.0
 _INCIDENTS_PER_MONTH: Final = 3
-_RECOMMENDED: Final = "--durability strict"
-"""The policy of `docs/how-to/install.md`."""
 _PAIRS: Final = 0.15
 """The share of the months that have the installation of `docs/how-to/durability.md`."""
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
@@ -246,6 +244,7 @@ class Scenario:
             contract of the hook, and the first write of a privileged client fails the rebuild.
         has_known_routers: The nodes know the routers, and wait for them in a promotion.
         copy_s: How long a copy of a server takes.
+        has_default_durability: Otherwise the fleet begins with the loss rule `availability-first`.
         brake: The setting `brake.recoveries`; 0 = its default.
         has_drop_in: Servers with an agent ask for a rewind before they start, and are restarted if it kills them.
         log_disk_bytes: The size of the disk for the binary logs that each agent reports; 0 = none. No seed draws it.
@@ -279,6 +278,7 @@ class Scenario:
     has_careless_hook: bool = False
     day: Day = Day.SCRIPTED
     copy_s: float = 2.0
+    has_default_durability: bool = False
 
     @property
     def incidents(self) -> list[list[Event]]:
@@ -372,9 +372,7 @@ def _draw_month(seed: int) -> Scenario:
     has_agents = chance.random() < 0.4
     scenario = Scenario(
         seed,
-        Layout(
-            "month", flavor=chance.choice(list(Flavor)), option_file=OptionFile.ALL_READ_ONLY, fleet_policy=_RECOMMENDED
-        ),
+        Layout("month", flavor=chance.choice(list(Flavor)), option_file=OptionFile.ALL_READ_ONLY),
         tuple(events),
         agents=Agents.ALL if has_agents else Agents.NONE,
         wan_delay_s=0.002,
@@ -384,10 +382,11 @@ def _draw_month(seed: int) -> Scenario:
         has_known_routers=True,
         has_drop_in=has_agents,
         day=Day.ORDINARY,
+        has_default_durability=True,
         copy_s=weighted(chance, {10.0: 3, 40.0: 1}),
     )
     if random.Random(f"pair {seed}").random() < _PAIRS:
-        pair = replace(scenario.layout, topology="p@dc1 -> r1@dc2", fleet_policy=f"{_RECOMMENDED} --degrade-after 5s")
+        pair = replace(scenario.layout, topology="p@dc1 -> r1@dc2")
         scenario = replace(scenario, layout=pair)
     scenario = replace(scenario, events=(*events, *_hazard(random.Random(f"hazard {seed}"), scenario.layout.flavor)))
     return replace(scenario, node_count=3 if scenario.needs_three_nodes else 1)

@@ -483,6 +483,13 @@ class ModelSession(port.Session):
 
         return self._look(sessions)
 
+    def count_commit_waits(self) -> port.CommitWaits:
+        def totals(server: Server) -> port.CommitWaits:
+            count = server.acknowledged_count
+            return port.CommitWaits(count, server.unacknowledged_count, count, timedelta(seconds=server.waited_s))
+
+        return self._look(totals)
+
     def has_waiting_commits(self) -> bool:
         return self._look(lambda server: bool(server.waiting_commits))
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -24,14 +23,11 @@ def month(flavor: Flavor = Flavor.MYSQL) -> Scenario:
 
 
 @pytest.mark.quick
-def test_half_of_the_seeds_have_the_recommended_policy_and_at_most_two_faults_at_a_time() -> None:
-    guides = Path(__file__).parents[2] / "docs/how-to"
-    pages = (guides / "install.md").read_text() + (guides / "durability.md").read_text()
-
+def test_half_of_the_seeds_have_no_policy_and_at_most_two_faults_at_a_time() -> None:
     months = [scenario for scenario in map(draw, range(100)) if scenario.day is Day.ORDINARY]
 
     assert len(months) == 50
-    assert all(f"policy set shop {scenario.layout.fleet_policy} --reason" in pages for scenario in months)
+    assert all(scenario.has_default_durability and not scenario.layout.fleet_policy for scenario in months)
     assert {len(events) for scenario in months for events in scenario.incidents} == {1, 2}
 
 

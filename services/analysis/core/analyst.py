@@ -155,7 +155,7 @@ class Analyst:
 
     def take_registry(self, registry: Registry, now: datetime) -> FindingChanges | None:
         before = self._registry_view.registry
-        if registry.policies != before.policies:
+        if registry.policies != before.policies or registry.group_version != before.group_version:
             self._reviewer.note((), self._view.clusters)
         states = registry.durability.keys() | before.durability.keys()
         self._reviewer.note(

@@ -17,9 +17,8 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.analysis.core.model import AnalysisLimits
 from services.shared.registry.durability import why_not_in_force
-from services.shared.registry.items import Registry, Scope, begin_of, end_of, scopes_of
+from services.shared.registry.items import Registry, Scope, begin_of, end_of
 from services.shared.registry.policy import (
-    DEFAULT_POLICY,
     MIN_LENIENT_TIMEOUT,
     Durability,
     effective_policy,
@@ -48,18 +47,17 @@ class RegistryView:
         return _differing(before.downtimes, registry.downtimes)
 
     def durability(self, cluster_id: str) -> Durability | None:
-        """Return the durability that the policy sets for a cluster."""
-        policies = (self.registry.policies.get(scope) for scope in scopes_of(cluster_id))
-        return next((values_of(policy).get("durability") for policy in policies if policy and policy.durability), None)
+        """Return the durability that primacy keeps in a cluster."""
+        return effective_policy(self.registry, cluster_id).durability
 
     def log_retention(self, cluster_id: str) -> timedelta | None:
         """Return the minimum age of the binary logs that the policy of a cluster purges; None = it purges none."""
-        policy = effective_policy(self.registry.policies, DEFAULT_POLICY, cluster_id)
+        policy = effective_policy(self.registry, cluster_id)
         return policy.purge_logs_older_than or timedelta() if policy.purges_logs else None
 
     def may_degrade(self, cluster_id: str) -> bool:
         """Return whether the policy of a cluster lets commits continue while no replica acknowledges."""
-        return effective_policy(self.registry.policies, DEFAULT_POLICY, cluster_id).may_degrade
+        return effective_policy(self.registry, cluster_id).may_degrade
 
     def due(self, now: datetime) -> set[Scope]:
         """Return the scopes in which a downtime has begun or ended since the last call."""
@@ -125,7 +123,7 @@ def limits_with_durability(
     limits: AnalysisLimits, registry: Registry, server: Instance, replicas: Sequence[Instance]
 ) -> AnalysisLimits:
     """Return limits with the failure timeout of a strict policy, if that was in force when a server was last read."""
-    policy = effective_policy(registry.policies, DEFAULT_POLICY, server.cluster_id, server.key)
+    policy = effective_policy(registry, server.cluster_id, server.key)
     if policy.durability is None or not policy.is_strict or why_not_in_force(policy.durability, server, replicas):
         return limits
     return replace(limits, failure_timeout=policy.failure_timeout)

@@ -320,7 +320,8 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
         require_supported(policy, self._app.loop.machine.group.version)
         if has_strict_timeout(policy):
             registry = await read_registry(self._app, linearizable=True, min_index=0)
-            durability = values_of(policy).get("durability") or registry.policy_of(policy.cluster_id).durability
+            inherited = registry.policy_of(policy.cluster_id).as_intended()
+            durability = values_of(policy).get("durability") or inherited.durability
             if durability is None or not durability.is_strict:
                 problem = "may be below 2 s only under a strict durability, where a needless failover loses nothing"
                 raise InvalidField("policy.failure_timeout", problem)

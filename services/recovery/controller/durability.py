@@ -23,6 +23,7 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.procedures.reconcile import must_reconcile_before_copy, plan_reconcile
+from services.recovery.core.safety.default_durability import list_needed_tasks, with_default_on_trial
 from services.recovery.core.safety.degradation import find_replicas_in_service, why_interrupted
 from services.recovery.core.safety.durability import (
     build_durability_state,
@@ -51,6 +52,8 @@ _CATCH_UP_S: Final = 2.0
 _DISCONNECTED_S: Final = 5.0
 """The most seconds between checks of whether the disconnected replicas of a strict primary still have its commits."""
 _MAX_PAUSE_S: Final = 600.0
+_MAX_TRIAL_PAUSE_S: Final = 6 * 3600.0
+"""The most seconds between trials of the default durability. A replica that is far away fails every one of them."""
 _PROGRESS: Final = ("read_time", "wait_start_time", "committed_position", "unacknowledged_count")
 """The fields of `SemiSync` that can change with each commit."""
 
@@ -131,7 +134,7 @@ class DurabilityKeeper:
         is_relaxed = any(member.saved_flushing for member in primary.members)
         # The promotion of an only replica deletes the only copy of the channel's settings.
         if not (
-            policy.durability
+            policy.as_intended().durability
             or situation.cluster.remembered.wait_count
             or waits
             or is_relaxed
@@ -149,7 +152,8 @@ class DurabilityKeeper:
         ]
         recorded = self._state.recovery_events[primary.cluster_id], primary.effects, primary.degrade_time
         unacknowledged_count = situation.primary.semi_sync.unacknowledged_count if policy.is_strict else None
-        return policy.durability, policy.degrade_after, policy.mode, recorded, members, unacknowledged_count
+        rules = policy.durability, policy.has_default_durability, policy.degrade_after, policy.mode
+        return rules, recorded, members, unacknowledged_count
 
     def _due(self) -> list[str]:
         """Return the clusters whose semi-synchronous settings are due for a check, first those that policy enforces."""
@@ -212,9 +216,12 @@ class DurabilityKeeper:
         steps = plan_reconcile(situation).steps
         if why_interrupted(situation):
             steps = (record_degradation_step(situation.primary), *steps)
-        if steps and self._may_change(situation) and self._start(primary, schedule, steps):
+        may_start = steps and self._may_change(situation) and await self._is_privileged(situation)
+        if may_start and self._start(primary, schedule, steps):
             return False
-        if steps and situation.policy.durability is None:
+        policy = situation.policy
+        is_restoring = situation.cluster.remembered.replaced_durability and not policy.is_strict
+        if steps and (policy.durability is None or is_restoring):
             return False  # The difference must not be remembered as intended.
         state = build_durability_state(situation, known.now, primary.version)
         if state is not None and state != situation.cluster.remembered:
@@ -240,6 +247,14 @@ class DurabilityKeeper:
             ):  # It may have ended meanwhile.
                 self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{known.failed}", promotes=True)
 
+    async def _is_privileged(self, situation: Situation) -> bool:
+        """Return False if the default durability would be tried, and recovery's account could not keep it."""
+        if with_default_on_trial(situation) is situation:
+            return True
+        servers = (server for server in situation.servers if server.reading.last_check_valid)
+        checks = (self._node.executor.missing_grants(server, list_needed_tasks(server)) for server in servers)
+        return not any(await asyncio.gather(*checks))
+
     def _may_change(self, situation: Situation) -> bool:
         return not self._node.policies.why_not_reconciled(situation.primary)
 
@@ -254,6 +269,8 @@ class DurabilityKeeper:
             return False
         if not self._report_difference(primary.cluster_id):
             return False
-        schedule.retry_pause_s = min(2 * schedule.retry_pause_s, _MAX_PAUSE_S) if is_repeated else 2.0
+        is_trial = self._node.policies.policy(primary.cluster_id).awaits_default
+        max_pause_s = _MAX_TRIAL_PAUSE_S if is_trial else _MAX_PAUSE_S
+        schedule.retry_pause_s = min(2 * schedule.retry_pause_s, max_pause_s) if is_repeated else 2.0
         schedule.attempted, schedule.retry_s = attempt, now_s + schedule.retry_pause_s
         return True

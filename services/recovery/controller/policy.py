@@ -75,7 +75,7 @@ class Policies:
         if registry is not self._cache_of:
             self._cache, self._cache_of = {}, registry
         if scope not in self._cache:
-            self._cache[scope] = effective_policy(registry.policies, self._defaults, cluster_id, instance)
+            self._cache[scope] = effective_policy(registry, cluster_id, instance, self._defaults)
         policy = self._cache[scope]
         if self._node_state.has_shared_backend(cluster_id):
             # A switchover there would make the backend read-only, and then lose the lease that it needs to continue.
@@ -232,7 +232,7 @@ class OperatorActions:
         scope = Scope(self._node_state.cluster_of(cluster), instance)
         circuit_breaker = self._policies.circuit_breaker
         return EffectiveState(
-            self._policies.policy(self._cluster_of(scope), instance),
+            self._policies.policy(self._cluster_of(scope), instance).as_intended(),
             self._node_state.registry.recoveries_off,
             circuit_breaker,
             circuit_breaker.compute_reset_time(self._node_state.records.values(), utc_now()),

@@ -507,7 +507,7 @@ class Requests:
         deadline_s = monotonic_s() + _RECONCILIATION_S
         while True:
             known = self._node.situation(self._instance(primary).key, automatic=True)
-            policy = replace(known.policy, durability=durability or known.policy.durability)
+            policy = known.policy.with_durability(durability) if durability else known.policy.as_intended()
             policy = policy if degrade_after is None else replace(policy, degrade_after=degrade_after)
             situation = replace(known.with_policy(policy), kind=RecoveryKind.RECONCILE)
             if not known.primary.reading.has_failed:

@@ -526,9 +526,14 @@ class NodeState:
             self._note_gates(before.downtimes.keys() - registry.downtimes.keys())
         if before.recoveries_off is not None and registry.recoveries_off is None:
             self._note_gates([Scope()])
+        if registry.group_version != before.group_version:  # It decides the default durability.
+            self._note_changed([Scope()])
         if registry.durability is not before.durability:
-            changed = (state for key, state in registry.durability.items() if state is not before.durability.get(key))
-            self._note_changed(Scope(state.cluster_id) for state in changed if state.strict)
+            states = (*registry.durability.values(), *before.durability.values())
+            strict_ids = sorted({state.cluster_id for state in states if state.strict})
+            self._note_changed(
+                Scope(key) for key in strict_ids if registry.durability.get(key) is not before.durability.get(key)
+            )
         if complete:
             self.synced.add("registry")
         else:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import timedelta
+from typing import Final
 
 from services.recovery.core.model.operations import (
     EndDegradation,
@@ -17,6 +19,7 @@ from services.recovery.core.model.operations import (
     StartReplica,
     StopReplica,
     Threads,
+    TimeCommits,
     find_started_threads,
 )
 from services.recovery.core.model.step import RecoveryKind
@@ -34,6 +37,8 @@ from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
 
+_TRIAL_TIME: Final = timedelta(milliseconds=500)
+
 
 def configure(work: AnyWork) -> StepResult:
     """Send the operations of a step without deleting a relay log; return the server as it is afterwards."""
@@ -48,6 +53,8 @@ def configure(work: AnyWork) -> StepResult:
         try:
             if isinstance(operation, ReleaseCommits) and not work.session.dialect.mariadb:
                 _commit_empty_transaction(work)
+            elif isinstance(operation, TimeCommits):
+                _time_commits(work, operation)
             elif isinstance(operation, InjectEmpty):
                 _commit_with_gtid(work, operation)
             elif isinstance(operation, EndDegradation):
@@ -111,6 +118,24 @@ def _await_receipt(work: AnyWork, replicas: Sequence[InstanceKey]) -> None:
             readings = (session.read_server(Instance(replica)) for _ in polls(work.limits.semi_sync))
             if not any(has_received(reading, primary, log_end) for reading in readings):
                 raise StepFailed(f"{replica} has not received the whole binary log yet")
+
+
+def _time_commits(work: AnyWork, trial: TimeCommits) -> None:
+    """Return when commits have waited no longer than the limit for a replica, or raise `StepFailed`.
+
+    The server's counters leave out the way from this node, and include the commits of applications. One fast sample is
+    enough: load delays some acknowledgements, and distance delays all.
+    """
+    for _ in polls(_TRIAL_TIME):
+        before = work.session.count_commit_waits()
+        if work.session.dialect.mariadb:
+            work.send_all((ReleaseCommits(),))
+        else:
+            _commit_empty_transaction(work)
+        wait = work.session.count_commit_waits().average_since(before)
+        if wait is not None and wait <= trial.max_wait:
+            return
+    raise StepFailed(f"each commit would wait more than {trial.max_wait.total_seconds() * 1000:g} ms for a replica")
 
 
 def _commit_empty_transaction(work: AnyWork) -> None:

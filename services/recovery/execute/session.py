@@ -186,6 +186,23 @@ class CloneHistory(NamedTuple):
     dropped: Set[object] | None
 
 
+class CommitWaits(NamedTuple):
+    """How many commits of a server were acknowledged by a replica or not, and how often and how long they waited."""
+
+    acknowledged_count: int
+    unacknowledged_count: int
+    wait_count: int
+    wait_time: timedelta
+
+    def average_since(self, earlier: CommitWaits) -> timedelta | None:
+        """Return the mean wait since an earlier reading; None unless there were commits, and all were acknowledged."""
+        if self.acknowledged_count <= earlier.acknowledged_count:
+            return None
+        if self.unacknowledged_count != earlier.unacknowledged_count:
+            return None
+        return (self.wait_time - earlier.wait_time) / max(1, self.wait_count - earlier.wait_count)
+
+
 class Session(ABC):
     """A session under one fencing token. It is used by one thread at a time; `abort` is thread-safe."""
 
@@ -668,6 +685,10 @@ class Session(ABC):
     @abstractmethod
     def application_activity(self) -> list[ApplicationSession]:
         """Return the sessions of applications, without probes; none on MySQL without a performance schema."""
+
+    @abstractmethod
+    def count_commit_waits(self) -> CommitWaits:
+        """Return the server's totals of the waits for semi-sync acknowledgements."""
 
     @abstractmethod
     def has_waiting_commits(self) -> bool:

@@ -65,6 +65,7 @@ from services.recovery.health.group import (
 )
 from services.recovery.health.history import ClusterHistory
 from services.recovery.health.next_step import Installation, advise_next_step
+from services.recovery.health.protection import add_missing_protection
 from services.recovery.health.readiness import DryRun
 from services.recovery.health.replicas import list_replica_verdicts
 from services.recovery.health.routers import find_misrouted, list_routers, select_doubtful_routes
@@ -541,6 +542,10 @@ class HealthMonitor:
         ]
         analysed = [accept_harmless_errant(condition, harmless) for condition in analysed]
         analysed = [add_degradation(condition, cluster, earlier, now) for condition in analysed]
+        history = state.history_of(cluster_id)
+        if primary and shared.blindness is None:
+            situation = Situation(cluster, primary.key, now)
+            analysed = [add_missing_protection(cause, situation, history, refusals, earlier) for cause in analysed]
         self._awaiting_advice.pop(cluster_id, None)
         # The budget is checked once for both uses, or the dry runs of rejoins might never get a turn.
         budget = advice_budget if advice_budget.has_more_than(0) else None
@@ -574,7 +579,6 @@ class HealthMonitor:
             health.agents_summary = summarize_agents(reports, primary.key, members, policy)
         if shared.blindness is None:
             self._histories[cluster_id].record(now, members, primary)
-        history = state.history_of(cluster_id)
         if cached and cached.summary:
             health.rehearsal.CopyFrom(cached.summary)
             outages = (recovery.outage for recovery in reversed(history) if recovery.counts_as_promotion)

@@ -1,25 +1,24 @@
-"""Advises the next installation step for a healthy cluster that is not yet protected and routed. Pure.
+"""Advises the next installation step for a healthy cluster whose installation is incomplete. Pure.
 
 The step is not a condition, so it changes no verdict and raises no alert. An operator's explicit choice suppresses it:
-any durability, a mode other than `act`, a pause, or planned work.
+a mode other than `act`, a pause, or planned work.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from primacy.recovery.v1 import health_pb2 as pb
 
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model import advised
-from services.recovery.core.safety.durability import RECOMMENDED_DEGRADE_AFTER, why_unattainable
 from services.recovery.core.safety.startup_options import get_writable_option_file
 from services.recovery.core.servers.option_files import advise_rolling_restart
 from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
 from services.shared.group_version import GroupVersion
 from services.shared.registry.items import Scope
-from services.shared.registry.policy import Durability, Mode
+from services.shared.registry.policy import Mode
 from services.shared.topology.server import Flavor
 
 
@@ -55,17 +54,15 @@ def advise_next_step(health: pb.ClusterHealth, situation: Situation, installatio
 def _list_missing_steps(
     health: pb.ClusterHealth, situation: Situation, installation: Installation, cluster_name: str
 ) -> Iterator[Advice]:
-    """Yield the missing steps. Agents come before the durability, so that they can write its settings."""
+    """Yield the missing steps, the most important first."""
     cluster, servers = situation.cluster, situation.servers
-    if situation.primary.flavor is Flavor.MARIADB and situation.policy.durability is None:
+    if situation.primary.flavor is Flavor.MARIADB and situation.policy.has_default_durability:
         for server in servers:
             if str(server.key) not in health.agents:
                 yield by_hand(
                     f"install an agent for {server.key}, so that primacy can write its option file and rejoin it "
                     f"after a crash: `primacy access invite --agent {server.key.host}`"
                 )
-    if situation.policy.durability is None:
-        yield from _list_durability_steps(situation, cluster_name)
     if any(file.needs_restart(server) for server in servers if (file := get_writable_option_file(cluster, server))):
         yield advise_rolling_restart(cluster_name)
     if installation.voter_count is not None and installation.voter_count < 3:
@@ -77,18 +74,3 @@ def _list_missing_steps(
         yield by_hand(
             "route applications to the primary, with HAProxy on their host: `primacy access invite --router NAME`"
         )
-
-
-def _list_durability_steps(situation: Situation, cluster_name: str) -> Iterator[Advice]:
-    """Yield the step to a strict durability, unless the cluster cannot have one."""
-    primary = situation.primary
-    if any(server.version_numbers < (8, 0) for server in situation.servers):
-        return
-    if primary.flavor is Flavor.MYSQL and primary.allows_anonymous:
-        yield Advice.of(advised.enable_gtid(cluster_name).that("enables GTIDs, which a failover without loss needs"))
-    elif not why_unattainable(situation.with_policy(replace(situation.policy, durability=Durability.STRICT))):
-        pair_settings = {"degrade_after": RECOMMENDED_DEGRADE_AFTER} if len(situation.direct_replicas) == 1 else {}
-        request = advised.set_policy(
-            Scope(situation.cluster_id), cluster_name, durability=Durability.STRICT, **pair_settings
-        )
-        yield Advice.of(request.that("makes commits wait for a replica, so that no failover loses a write"))

@@ -59,6 +59,7 @@ _NO_DRY_RUN: Final = report_not_ready(
     Advice.of(WaitUntil("that check has ended, which takes a few seconds")),
     unknown=True,
 )
+PRIVILEGES_MISSING: Final = "privileges-missing"
 _NOT_PUBLISHED: Final = report_not_ready(
     "no-primary",
     "primacy has not identified the cluster's primary yet",
@@ -384,7 +385,7 @@ def report_downgrade(node: str, server: InstanceKey) -> Condition:
 
 def report_missing_privileges(server: InstanceKey, privileges: Sequence[str], grants: tuple[str, ...]) -> Condition:
     evidence = f"primacy's recovery account lacks {', '.join(privileges)} on {server}"
-    return report_not_ready("privileges-missing", evidence, Advice.of(RunSql(server, grants)), server)
+    return report_not_ready(PRIVILEGES_MISSING, evidence, Advice.of(RunSql(server, grants)), server)
 
 
 def report_events_would_stop(primary: Instance, cluster_name: str, event: str, grant: str) -> Condition:

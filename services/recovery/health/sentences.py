@@ -64,6 +64,7 @@ class Sentence(enum.Enum):
         "one that stops responding is not. The cooldown ends early once all servers are healthy."
     )
     HOW_TO_OPEN = "`primacy server read-only {primary} off` allows writes again."
+    ASYNC_INSTEAD = "With the policy `--durability async`, primacy fails over anyway, and may lose the last writes."
     DURABILITY_LOWERED = "The durability was lowered from strict for a failover, and has not been raised again."
     ACCEPTED = "Alarms for {server} are muted ({how})."
     ACCEPTED_WEAKNESS = "{evidence} ({how})."

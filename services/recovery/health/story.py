@@ -35,6 +35,7 @@ from services.recovery.core.procedures.rebuild import uses_clone_plugin
 from services.recovery.core.safety.loss import with_actual_loss
 from services.recovery.core.steps.repoint import list_replicas_with_hung_lookup
 from services.recovery.health.apply_time import MIN_NOTABLE_WAIT
+from services.recovery.health.protection import NOT_PROTECTED
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.sentences import LossPhrase, Sentence, format_age, format_names, format_span
 from services.recovery.health.verdict import (
@@ -496,6 +497,8 @@ def _quote_evidence(cause: Condition) -> _Problem:
 
 def _describe_cause(cause: Condition, facts: ClusterFacts) -> _Problem:
     running = facts.running
+    if cause.reason == NOT_PROTECTED and running is None:
+        return _Problem([Sentence.EVIDENCE(evidence=cause.evidence), Sentence.ASYNC_INSTEAD()], cause)
     if cause.reason == _COOLDOWN:
         return _describe_cooldown(cause, facts)
     if running is not None and cause.reason == "recovery-open":

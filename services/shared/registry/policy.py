@@ -20,7 +20,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.shared.group_version import GroupVersion
 from services.shared.mapping import mapping
-from services.shared.registry.items import Scope, author, scopes_of
+from services.shared.registry.items import Registry, Scope, author, scopes_of
 from services.shared.runtime.config.values import size_text
 from services.shared.topology.key import InstanceKey
 
@@ -64,6 +64,7 @@ class WithoutObservers(enum.Enum):
     ACT = "act"
 
 
+DEFAULT_DEGRADE_AFTER: Final = timedelta(seconds=5)
 _FAILURE_TIMEOUT: Final = timedelta(seconds=6)
 _STRICT_FAILURE_TIMEOUT: Final = timedelta(seconds=3)
 """The default under a strict durability, where a needless failover loses nothing. It outlasts two missed heartbeats and
@@ -88,10 +89,12 @@ class Policy:
     Attributes:
         sources: The stored policy that sets a field, by the field's name. Other fields have their defaults.
         is_shared_backend: The cluster holds the shared backend of the consensus group, so its mode is `observe`.
+        has_default_durability: No policy sets a durability or a loss rule, so the cluster is meant to be strict.
+            `durability` is None until primacy has tried that on the servers, and has enabled it.
     """
 
     mode: Mode = _field(Mode.ACT, "What automatic recovery may do.")
-    durability: Durability | None = _field(None, "How commits are protected; recovery configures the servers.")
+    durability: Durability | None = _field(None, "How commits are protected; strict unless this or --loss is set.")
     degrade_after: timedelta | None = _field(
         None, "If strict: commit without a replica after this long; 0 = never.", since=GroupVersion.V0_2
     )
@@ -148,6 +151,12 @@ class Policy:
 
     sources: Mapping[str, pb.Policy] = field(default_factory=dict, compare=False, repr=False)
     is_shared_backend: bool = False
+    has_default_durability: bool = False
+
+    @property
+    def awaits_default(self) -> bool:
+        """Whether the cluster is not protected yet. A failover then needs another proof that it loses nothing."""
+        return self.has_default_durability and self.durability is None
 
     @property
     def is_strict(self) -> bool:
@@ -167,6 +176,16 @@ class Policy:
         """The failure timeout that applies while a strict durability is not in force."""
         is_strict_default = self.is_strict and "failure_timeout" not in self.sources
         return _FAILURE_TIMEOUT if is_strict_default else max(self.failure_timeout, MIN_LENIENT_TIMEOUT)
+
+    def as_intended(self) -> Policy:
+        """Return the policy that applies once the cluster has the default durability."""
+        return _as_strict(replace(self, durability=Durability.STRICT)) if self.awaits_default else self
+
+    def with_durability(self, durability: Durability) -> Policy:
+        """Return the policy after an operator has set a durability, which does not inherit the default's delay."""
+        is_inherited = self.has_default_durability and "degrade_after" not in self.sources
+        delay = None if is_inherited else self.degrade_after
+        return replace(self, durability=durability, degrade_after=delay, has_default_durability=False)
 
     def ignores(self, key: InstanceKey) -> str:
         """Return the item of `promotion_ignore_hosts` that matches an instance; empty if none does."""
@@ -210,7 +229,7 @@ _MAX_TIMEOUT: Final = timedelta(days=366)
 policy_to_proto, _from_proto = mapping(
     Policy,
     pb.Policy,
-    names={"sources": "", "is_shared_backend": ""},
+    names={"sources": "", "is_shared_backend": "", "has_default_durability": ""},
     without=("fleet", "cluster_id", "instance", "expire_time", "written", "etag"),
 )
 
@@ -254,12 +273,13 @@ def policy_json(**values: Any) -> dict[str, Any]:
 
 
 def effective_policy(
-    policies: Mapping[Scope, pb.Policy], defaults: Policy, cluster_id: str, instance: InstanceKey | None = None
+    registry: Registry, cluster_id: str, instance: InstanceKey | None = None, defaults: Policy = DEFAULT_POLICY
 ) -> Policy:
     """Return the policy of an instance, a cluster or the fleet: each field from the narrowest scope that sets it.
 
     The mode of `defaults` is an upper limit: a node that was started in mode `observe` never acts.
     """
+    policies = registry.policies
     values: dict[str, Any] = {}
     sources: dict[str, pb.Policy] = {}
     for scope in reversed(scopes_of(cluster_id, instance)):
@@ -270,19 +290,45 @@ def effective_policy(
                 sources.pop("repair_intermediates", None)
             values |= overrides
             sources |= dict.fromkeys(overrides, policies[scope])
-    if "durability" in values and values["durability"].is_strict:
-        values |= {"loss_rule": LossRule.LOSSLESS, "max_lost_transactions": None}
-        values.setdefault("failure_timeout", _STRICT_FAILURE_TIMEOUT)
-        values.setdefault("rebuild_unacknowledged", True)  # Otherwise the next failover may leave no replica.
+    if "durability" not in values and registry.group_version >= GroupVersion.V0_4:
+        values = _choose_default_values(registry.durability.get(cluster_id), sources) | values
+    is_strict = "durability" in values and values["durability"].is_strict
+    if is_strict and "durability" in sources:
         sources |= dict.fromkeys(("loss_rule", "max_lost_transactions"), sources["durability"])
-    elif "failure_timeout" in values:  # The durability may have been lowered since.
+    if not is_strict and "failure_timeout" in values:  # The durability may have been lowered since.
         values["failure_timeout"] = max(values["failure_timeout"], MIN_LENIENT_TIMEOUT)
     rank = list(Mode).index
     if "mode" in values and rank(values["mode"]) > rank(defaults.mode):
         del values["mode"], sources["mode"]
     if defaults.mode is not Mode.ACT and values.pop("repair_intermediates", None) is not None:
         del sources["repair_intermediates"]
-    return replace(defaults, **values, sources=sources) if values else defaults
+    policy = replace(defaults, **values, sources=sources) if values else defaults
+    return _as_strict(policy) if is_strict else policy
+
+
+def _choose_default_values(state: pb.DurabilityState | None, sources: Mapping[str, pb.Policy]) -> dict[str, Any]:
+    """Return the values for a cluster whose policies set no durability, given its stored semi-sync state.
+
+    An operator who sets a loss rule has declined the default. If primacy has applied it already, the cluster has the
+    replaced durability until its servers have those settings again. Otherwise its commits could wait without end.
+    """
+    if "loss_rule" in sources:
+        return values_of(pb.Policy(durability=state.replaced_durability)) if state else {}
+    values = {"has_default_durability": True, "loss_rule": LossRule.LOSSLESS, "degrade_after": DEFAULT_DEGRADE_AFTER}
+    return values | ({"durability": Durability.STRICT} if state and state.strict else {})
+
+
+def _as_strict(policy: Policy) -> Policy:
+    """Return a policy with the values that its strict durability implies."""
+    timeout_source = policy.sources.get("failure_timeout")
+    return replace(
+        policy,
+        loss_rule=LossRule.LOSSLESS,
+        max_lost_transactions=None,
+        failure_timeout=timeout_source.failure_timeout.ToTimedelta() if timeout_source else _STRICT_FAILURE_TIMEOUT,
+        # Otherwise the next failover may leave no replica.
+        rebuild_unacknowledged=policy.rebuild_unacknowledged or "rebuild_unacknowledged" not in policy.sources,
+    )
 
 
 def invalid_fields(stored: pb.Policy) -> Iterator[tuple[str, str]]:

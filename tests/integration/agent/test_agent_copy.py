@@ -42,7 +42,7 @@ async def managed(
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
     }
     async with (
-        Suite(fleet, directory / "suite", nodes=1, settings=settings) as suite,
+        Suite(fleet, directory / "suite", nodes=1, settings=settings, asynchronous=True) as suite,
         contextlib.AsyncExitStack() as stack,
     ):
         await suite.settled(fleet)

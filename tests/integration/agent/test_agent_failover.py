@@ -100,7 +100,7 @@ async def world_of(
         "PRIMACY_RECOVERY_MYSQL_REPLICATION_USER": account.user,
         "PRIMACY_RECOVERY_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
     }
-    async with Suite(fleet, directory, nodes=1, settings=settings) as suite:
+    async with Suite(fleet, directory, nodes=1, settings=settings, asynchronous=True) as suite:
         await suite.settled(fleet)
         async with agent_of(suite, directory / "agent", fleet.primary, **of_agent) as agent:
             yield World(fleet, suite, agent)

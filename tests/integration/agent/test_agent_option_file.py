@@ -41,7 +41,7 @@ async def test_stock_pair_becomes_strict_and_healthy_with_one_policy_and_one_rol
         await server.start(*(f"--{name}={value}" for name, value in parse_options(files[server].read_text()).items()))
 
     async with contextlib.AsyncExitStack() as stack:
-        suite = await stack.enter_async_context(suite_of(fleet, tmp_path))
+        suite = await stack.enter_async_context(suite_of(fleet, tmp_path, asynchronous=True))
         command = await stack.enter_async_context(command_for(fleet, tmp_path, restart))
         operator = await named_shop(suite, fleet)
         agents = {
@@ -92,7 +92,7 @@ async def test_stock_pair_becomes_strict_and_healthy_with_one_policy_and_one_rol
 
 async def test_start_that_has_ignored_the_file_is_reported_and_the_lines_are_printed(lab: Lab, tmp_path: Path) -> None:
     _, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB, options=["--sync-binlog=0"])
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         async with agent_of(suite, tmp_path / "r", r, **allowing(tmp_path / "r.cnf")):
             output = await operator.run("preflight shop --apply --yes", code=None)

@@ -172,7 +172,7 @@ async def world_of(lab: Lab, directory: Path, flavor: Flavor, *options: str) -> 
         "PRIMACY_RECOVERY_MYSQL_REPLICATION_USER": account.user,
         "PRIMACY_RECOVERY_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
     }
-    async with Suite(fleet, directory, nodes=1, settings=settings) as suite:
+    async with Suite(fleet, directory, nodes=1, settings=settings, asynchronous=True) as suite:
         await suite.settled(fleet)
         await suite.set_policy(
             durability=Durability.STRICT, block_period=timedelta(seconds=1), failure_timeout=timedelta(seconds=2)

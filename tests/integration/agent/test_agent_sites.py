@@ -10,13 +10,15 @@ import pytest
 
 from lab import Flavor
 from lab.eventually import eventually
-from lab.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy
+from lab.sites import ASYNCHRONOUS, CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy
 from lab.sites.network import VIRTUAL_IPS
 from lab.sites.node import Api, NodeUnavailable
 from lab.sites.server import connect
 
 pytestmark = [pytest.mark.mariadb, pytest.mark.timeout(400)]
-LAYOUT = Layout("agents", flavor=Flavor.MARIADB, option_file=OptionFile.ALL_WRITABLE, virtual_ips=True)
+LAYOUT = Layout(
+    "agents", flavor=Flavor.MARIADB, option_file=OptionFile.ALL_WRITABLE, virtual_ips=True, fleet_policy=ASYNCHRONOUS
+)
 
 
 async def reaches(sites: Sites, address: str, server: Server) -> bool:
@@ -109,7 +111,13 @@ async def test_a_switchover_is_refused_until_the_virtual_ip_can_move_and_ends_wh
 
 
 async def test_a_blocked_port_holds_privileged_clients_until_a_read_only_former_primary_is_fenced() -> None:
-    layout = Layout("privileged", flavor=Flavor.MARIADB, option_file=OptionFile.ALL_READ_ONLY, privileged_clients=True)
+    layout = Layout(
+        "privileged",
+        flavor=Flavor.MARIADB,
+        option_file=OptionFile.ALL_READ_ONLY,
+        privileged_clients=True,
+        fleet_policy=ASYNCHRONOUS,
+    )
     async with deploy(layout) as sites:
         await sites.run_agents(sites.servers)
         first = await sites.primary()
@@ -130,7 +138,7 @@ async def test_a_blocked_port_holds_privileged_clients_until_a_read_only_former_
 
 
 async def test_a_firewall_before_the_rescue_port_is_reported_in_advance() -> None:
-    async with deploy(Layout("firewall", "p@dc1 -> r1@dc2", Flavor.MARIADB)) as sites:
+    async with deploy(Layout("firewall", "p@dc1 -> r1@dc2", Flavor.MARIADB, fleet_policy=ASYNCHRONOUS)) as sites:
         primary = await sites.primary()
 
         async def status_has(text: str) -> bool:

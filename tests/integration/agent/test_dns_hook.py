@@ -63,7 +63,7 @@ async def test_the_name_follows_a_failover_and_a_late_call_does_not_move_it_back
         fleet = await lab.deploy("p -> r1")
         hooks = {"post_take_primary": [{"name": "dns", "exec": {"argv": hook}}]}
         settings = {"PRIMACY_RECOVERY_HOOKS": json.dumps(hooks), "PATH": path}
-        async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
+        async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings, asynchronous=True) as suite:
             await suite.settled(fleet)
             nodes = {"PRIMACY_NODES": str(suite.node(1).node)}
             assert (

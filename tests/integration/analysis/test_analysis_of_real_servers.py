@@ -69,7 +69,7 @@ async def node(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Watch]
         fleet = await lab.deploy("p -> r1 r2", behind_proxies=True, options=["--replica-net-timeout=60"])
         settings = {"PRIMACY_DISCOVERY_POLL": "1s"}
         directory = tmp_path_factory.mktemp("node")
-        async with Suite(fleet, directory, nodes=1, policy="observe", settings=settings) as suite:
+        async with Suite(fleet, directory, nodes=1, policy="observe", settings=settings, asynchronous=True) as suite:
             yield Watch(fleet, suite.node(1).analysis)
 
 

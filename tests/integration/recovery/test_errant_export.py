@@ -262,7 +262,7 @@ async def test_waiting_commits_count_and_maintenance_changes_no_data(lab: Lab, t
 @pytest.mark.mariadb
 async def test_command_downloads_exports(lab: Lab, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pair, downloads = Pair(await lab.deploy("p -> r", flavor=Flavor.MARIADB), tmp_path), tmp_path / "downloads"
-    async with Suite(pair.fleet, tmp_path, nodes=1) as suite:
+    async with Suite(pair.fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(pair.fleet)
         node = suite.node(1)
         pair.directory = Path(node.processes[Service.RECOVERY].spec.environment["PRIMACY_RECOVERY_DATA_DIR"], "exports")

@@ -39,7 +39,7 @@ async def one_closed(node: SuiteNode) -> pb.Recovery | None:
 async def test_hung_primary_is_replaced_and_fenced_when_it_wakes_up(tmp_path: Path) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
-        async with Suite(fleet, tmp_path, nodes=1) as suite:
+        async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
             await suite.settled(fleet)
             await fleet["p"].execute("INSERT INTO app.writes (id) VALUES (1)")
             fleet["p"].stop()
@@ -64,7 +64,7 @@ async def test_hung_primary_is_replaced_and_fenced_when_it_wakes_up(tmp_path: Pa
 async def test_former_primary_that_comes_back_is_fenced_and_followers_name_the_leader(tmp_path: Path) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")
-        async with Suite(fleet, tmp_path, nodes=3) as suite:
+        async with Suite(fleet, tmp_path, nodes=3, asynchronous=True) as suite:
             await suite.settled(fleet)
 
             async def planned() -> bool:  # Recovery hears of the fleet a moment after discovery has read it.
@@ -114,7 +114,7 @@ async def a_follower_names_the_leader(suite: Suite, failed: LabInstance) -> bool
 async def test_recovery_survives_the_death_of_its_leader_in_the_middle(tmp_path: Path) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1{delay=0} r2")
-        async with Suite(fleet, tmp_path, nodes=3) as suite:
+        async with Suite(fleet, tmp_path, nodes=3, asynchronous=True) as suite:
             await suite.settled(fleet)
             # The successor cannot apply what it received as long as this lock is held: the recovery waits in APPLY.
             await fail_receiver(fleet["r2"], fleet["p"])
@@ -158,7 +158,9 @@ async def test_leader_cut_off_from_its_peers_stops_and_another_one_recovers(tmp_
     hooks = json.dumps({"pre_failover": [{"name": "wait", "exec": {"argv": argv}, "timeout": "300s"}]})
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")
-        async with Suite(fleet, tmp_path, nodes=3, linked=True, settings={"PRIMACY_RECOVERY_HOOKS": hooks}) as suite:
+        async with Suite(
+            fleet, tmp_path, nodes=3, linked=True, settings={"PRIMACY_RECOVERY_HOOKS": hooks}, asynchronous=True
+        ) as suite:
             await suite.settled(fleet)
             cut_off = await suite.leader()
             others = [node for node in suite.nodes if node is not cut_off]
@@ -192,7 +194,7 @@ async def same_recoveries(suite: Suite) -> bool:
 async def test_observing_suite_changes_nothing_and_says_why(tmp_path: Path) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")
-        async with Suite(fleet, tmp_path, nodes=1, policy="observe") as suite:
+        async with Suite(fleet, tmp_path, nodes=1, policy="observe", asynchronous=True) as suite:
             node = suite.node(1)
 
             async def has_read_all() -> bool:

@@ -80,7 +80,7 @@ async def test_observe_and_advise_send_no_changing_statement_whoever_asks(tmp_pa
         fleet = await lab.deploy("p -> r1 r2")
         account = fleet.credentials.management.user
         replicas = (fleet["r1"], fleet["r2"])
-        async with Suite(fleet, tmp_path, nodes=1) as suite:
+        async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
             node = suite.node(1)
 
             await suite.settled(fleet)

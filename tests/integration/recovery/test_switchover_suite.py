@@ -43,7 +43,7 @@ async def assert_only_writable(fleet: Fleet, primary: LabInstance) -> None:
 async def test_switchover_is_carried_out_by_whoever_leads_and_survives_the_death_of_that_node(tmp_path: Path) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
-        async with Suite(fleet, tmp_path, nodes=3) as suite:
+        async with Suite(fleet, tmp_path, nodes=3, asynchronous=True) as suite:
             await suite.settled(fleet)
             leader = await suite.leader()
             started = await start(leader, fleet["p"], fleet["r1"])

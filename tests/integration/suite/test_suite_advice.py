@@ -45,7 +45,7 @@ async def test_errant_transactions_are_injected_only_if_they_change_no_data(lab:
     async def primary_has(gtid_set: str) -> bool:
         return bool((await p.query(f"SELECT GTID_SUBSET('{gtid_set}', @@gtid_executed) AS has"))[0]["has"])
 
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("policy set shop --durability strict --reason test")
         await operator.run("policy set shop --mode observe --reason test")
@@ -78,7 +78,7 @@ async def test_row_inserted_on_a_replica_has_one_advice_under_load(lab: Lab, fla
             await insert(p, row)
             await asyncio.sleep(0.05)
 
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         unlock, lock = ([f"SET GLOBAL super_read_only = {value}"] * (flavor is Flavor.MYSQL) for value in ("OFF", "ON"))
         await b.execute(*unlock, "INSERT INTO app.writes (id) VALUES (5)", *lock)
@@ -103,7 +103,7 @@ async def test_row_inserted_on_a_replica_has_one_advice_under_load(lab: Lab, fla
 async def test_status_names_no_refused_command_after_the_last_writes_are_gone(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", semi_sync=True)
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("policy set shop --durability strict --reason test")
         await b.execute("STOP REPLICA IO_THREAD")
@@ -127,7 +127,7 @@ async def test_dump_that_reached_no_replica_is_reported_with_a_rebuild_from_the_
 ) -> None:
     fleet = await lab.deploy("p -> a b", semi_sync=True)
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("policy set shop --durability strict --reason test")
         await insert(p, 1)
@@ -152,7 +152,7 @@ async def test_dump_that_reached_no_replica_is_reported_with_a_rebuild_from_the_
 async def test_status_names_the_replica_that_a_failover_waits_for(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a", semi_sync=True)
     p, a = fleet
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         slow_on_replica = "INSERT INTO app.writes (id) VALUES (1 + SLEEP(200 * @@GLOBAL.read_only))"
         await p.execute("SET binlog_format = STATEMENT", slow_on_replica)
@@ -165,7 +165,7 @@ async def test_advised_start_of_a_failed_applier_ends_the_outage(lab: Lab, flavo
     fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
     p, a = fleet
     trust = "SET GLOBAL log_bin_trust_function_creators = ON"
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await p.execute(trust, "CREATE FUNCTION app.gross(net INT) RETURNS INT RETURN net * 1.2")
         await insert(p, 1)
@@ -201,7 +201,7 @@ async def test_status_names_the_session_at_the_head_of_the_queue(lab: Lab, flavo
         await eventually(has_begun, within=30)
         return task
 
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await insert(p, 1)
         bystander = await begin("DO SLEEP(250)", p.execute("DO SLEEP(250)", timeout_s=250))
@@ -227,7 +227,7 @@ async def test_start_of_the_old_primary_precedes_work_on_the_last_replica(
     lab: Lab, flavor: Flavor, tmp_path: Path
 ) -> None:
     p, _, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("policy set shop --durability strict --reason test", within_s=90)
         await operator.run("pause shop --reason test")
@@ -252,7 +252,7 @@ async def test_advice_after_flush_privileges_on_mariadb_restores_the_failover(
     primary, replica = fleet = await lab.deploy(
         "p -> a", flavor=Flavor.MARIADB, options=[f"--gtid-strict-mode={strict_mode}"]
     )
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("policy set shop --durability strict --reason test")
         if was_primary:

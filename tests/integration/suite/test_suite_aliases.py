@@ -63,7 +63,9 @@ async def assert_nothing_happened(suite: Suite, servers: NamedServers) -> None:
 async def install_with_seeds(servers: NamedServers) -> None:
     servers.set_name("shop-primary", servers.addresses["p"])
     await servers.replicate_from("shop-primary")
-    async with Suite(servers.fleet, servers.directory, seeds=(P, R1, R2), settings=SETTINGS) as suite:
+    async with Suite(
+        servers.fleet, servers.directory, seeds=(P, R1, R2), settings=SETTINGS, asynchronous=True
+    ) as suite:
         before = await agreed(suite, P, p=ALIAS)
         await move_alias(servers, "r1")
         assert await agreed(suite, P, r1=ALIAS) == before
@@ -82,7 +84,7 @@ async def upgrade_under_alias(servers: NamedServers, checkout: str) -> None:
     servers.dns.faults["db-p"] = Response.NXDOMAIN
     seeds = P, R1, R2
     async with Suite(
-        servers.fleet, servers.directory, seeds=seeds, settings=SETTINGS, checkout=Path(checkout)
+        servers.fleet, servers.directory, seeds=seeds, settings=SETTINGS, checkout=Path(checkout), asynchronous=True
     ) as suite:
         before = await agreed(suite, ALIAS)
         servers.set_name("db-p", servers.addresses["p"])

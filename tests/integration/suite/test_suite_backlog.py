@@ -34,7 +34,7 @@ async def test_no_server_stays_relaxed(lab: Lab, tmp_path: Path, flavor: Flavor,
     fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True, options=["--sync-binlog=3"])
     primary, candidate, other = fleet
     await fleet.permit(Task.RELAX_FLUSHING)
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         successor = candidate if victim == "leader" else other
 

@@ -35,7 +35,7 @@ async def test_leader_paused_or_cut_off_in_the_middle_changes_nothing_more_and_t
 ) -> None:
     fleet = await lab.deploy("p -> a b; q -> c d")
     seeds = [fleet["p"].endpoint, fleet["q"].endpoint]
-    async with Suite(fleet, tmp_path, linked=True, seeds=seeds) as suite:
+    async with Suite(fleet, tmp_path, linked=True, seeds=seeds, asynchronous=True) as suite:
         await knows(suite, fleet, fleet["p"], fleet["q"])
         await leader_is_paused_in_the_middle(suite, fleet)
         await leader_loses_its_quorum_in_the_middle(suite, fleet)

@@ -8,7 +8,7 @@ import pytest
 
 from lab import Flavor
 from lab.eventually import eventually
-from lab.sites import SITES, Layout, OptionFile, SemiSync, install_world
+from lab.sites import ASYNCHRONOUS, SITES, Layout, OptionFile, SemiSync, install_world
 from lab.sites.node import Api
 from tests.integration.suite.test_suite_installed_world import await_health
 
@@ -34,6 +34,7 @@ async def test_new_primary_keeps_its_channel_from_a_vanished_partner(flavor: Fla
         co_primary="r1",
         partner_domain=2,
         node_sites=SITES if leader_dies else ("dc3",),
+        fleet_policy=ASYNCHRONOUS,
     )
     # Without writes, the promotion need not wait for the applier, and finds the IO thread still stopping.
     async with install_world(layout, applications=False) as world:

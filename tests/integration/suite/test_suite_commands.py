@@ -17,7 +17,7 @@ from lab.nodes.suite import Suite
 async def test_moves_and_a_switchover_report_their_result(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
     p, r1, r2 = (server.endpoint for server in fleet)
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet)
 
         async def output_of(line: str) -> str:

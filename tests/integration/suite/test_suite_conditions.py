@@ -33,7 +33,9 @@ async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor
     misnamed = {"r2": ["--report-host=nowhere.invalid"]}
     fleet = await lab.deploy("p -> r1 r2{delay=3600}", flavor=flavor, semi_sync=True, options_for=misnamed)
     seeds = [fleet["p"].endpoint, DEAD_SEED]
-    async with Suite(fleet, tmp_path, nodes=1, seeds=seeds, policy="observe", settings=SETTINGS) as suite:
+    async with Suite(
+        fleet, tmp_path, nodes=1, seeds=seeds, policy="observe", settings=SETTINGS, asynchronous=True
+    ) as suite:
         node = suite.node(1)
         await assert_conditions(node, {"server-unmonitored", "server-down", "no-evidence"}, within=90)
         assert any("nowhere.invalid" in finding.description for finding in await node.findings())

@@ -42,7 +42,7 @@ async def _confirm(page: Page, verb: str) -> None:
 
 async def test_console_moves_a_replica_switches_over_and_shows_a_failover(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2 r3", semi_sync=True)
-    async with Suite(fleet, tmp_path, nodes=1) as suite, chromium() as browser:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite, chromium() as browser:
         await suite.settled(fleet)
         page = await browser.new_page()
         await page.goto(f"http://{suite.node(1).node.endpoint(Service.GATEWAY)}/")
@@ -77,7 +77,7 @@ async def test_console_discovers_checks_verifies_and_drains_a_cluster(lab: Lab, 
     expect.set_options(timeout=4 * _WITHIN_MS)
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
     await fleet["r1"].execute("SET GLOBAL sync_binlog = 0")
-    async with Suite(fleet, tmp_path, nodes=1, seeds=()) as suite, chromium() as browser:
+    async with Suite(fleet, tmp_path, nodes=1, seeds=(), asynchronous=True) as suite, chromium() as browser:
         node, page = suite.node(1).node, await browser.new_page()
 
         async def set_strict() -> bool:
@@ -121,7 +121,7 @@ async def test_dialog_that_was_opened_before_a_failover_does_not_depose_the_new_
     lab: Lab, tmp_path: Path
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2")
-    async with Suite(fleet, tmp_path, nodes=1) as suite, chromium() as browser:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite, chromium() as browser:
         await suite.settled(fleet)
         node, page = suite.node(1), await browser.new_page()
         await page.goto(f"http://{node.node.endpoint(Service.GATEWAY)}/")
@@ -159,7 +159,7 @@ async def test_blocked_failover_is_critical_on_every_screen_and_is_unblocked_on_
 ) -> None:
     expect.set_options(timeout=2 * _WITHIN_MS)
     fleet = await lab.deploy("p -> r1 r2")
-    async with Suite(fleet, tmp_path, nodes=1) as suite, chromium() as browser:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite, chromium() as browser:
         await suite.settled(fleet)
         overview, phone = await browser.new_page(), await browser.new_page(viewport={"width": 375, "height": 600})
         for page in (overview, phone):

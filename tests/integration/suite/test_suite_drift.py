@@ -32,7 +32,7 @@ async def test_primary_that_reuses_gtids_is_diverged_with_the_replica_that_has_f
     for number in (1, 2, 3):
         await insert(p, number)
     await fleet.caught_up()
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await operator.run("server rule set {b} prefer")
         await operator.await_roles("shop", {"p": "primary", "a": "replica", "b": "replica"})
@@ -70,7 +70,7 @@ async def test_replica_that_has_skipped_a_transaction_is_not_promoted(
 ) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
 
         async def finds(kind: int) -> bool:
@@ -101,7 +101,7 @@ async def test_replica_that_has_skipped_a_transaction_is_not_promoted(
 @pytest.mark.parametrize("durability", ["semi-sync", "strict"])
 async def test_skip_completes_while_the_failover_is_refused(lab: Lab, tmp_path: Path, durability: str) -> None:
     p, a = fleet = await lab.deploy("p -> a", semi_sync=True)
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run(f"policy set shop --durability {durability} --reason test")
         await a.execute(

@@ -39,7 +39,7 @@ class Cluster:
             "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
         }
         self.fleet = fleet
-        self.suite = Suite(fleet, directory / "suite", nodes=1, settings=settings)
+        self.suite = Suite(fleet, directory / "suite", nodes=1, settings=settings, asynchronous=True)
 
     async def settle(self) -> None:
         await self.suite.set_policy(failure_timeout=timedelta(seconds=2), rejoin_automatically=True)

@@ -53,7 +53,7 @@ async def test_former_primary_is_fenced_after_a_restart_and_when_a_privileged_ac
 ) -> None:
     fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
     p, _ = fleet
-    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL, asynchronous=True) as suite:
         await suite.settled(fleet)
         node = suite.node(1)
         request = analysis_pb2.PreflightRequest(cluster=await cluster_of(node, p))
@@ -101,7 +101,7 @@ async def test_unreachable_primary_is_not_replaced_while_it_rejects_its_replica(
 ) -> None:
     fleet = await lab.deploy("p -> r1", flavor=flavor, behind_proxies=True)
     p, r1 = fleet
-    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL, asynchronous=True) as suite:
         await suite.settled(fleet)
         node = suite.node(1)
         await p.execute("SET sql_log_bin = 0", "ALTER USER repl IDENTIFIED BY 'changed'")
@@ -123,7 +123,7 @@ async def test_replica_is_promoted_when_the_writer_dies_after_its_co_primary(lab
     fleet = await lab.deploy("p -> r1 other(r2)")
     p, other, replicas = fleet["p"], fleet["other"], [fleet["r1"], fleet["r2"]]
     await replicate(p, other)
-    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL, asynchronous=True) as suite:
         await suite.settled(fleet)
         other.kill()
         await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, other)
@@ -149,7 +149,7 @@ async def test_replica_that_was_promoted_by_hand_is_reported_and_the_primary_sta
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2")
     p, r1, r2 = fleet
-    async with Suite(fleet, tmp_path, nodes=1, policy="observe", settings=FAST_POLL) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, policy="observe", settings=FAST_POLL, asynchronous=True) as suite:
         await suite.settled(fleet)
         node = suite.node(1)
         cluster_id = await cluster_of(node, p)
@@ -175,7 +175,7 @@ async def test_replica_of_a_pair_that_was_promoted_by_hand_is_adopted_while_reco
 ) -> None:
     fleet = await lab.deploy("p -> r1")
     p, r1 = fleet
-    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL, asynchronous=True) as suite:
         await suite.settled(fleet)
         node = suite.node(1)
         off = registry_pb2.SetSettingRequest(
@@ -197,7 +197,7 @@ async def test_lagging_former_primary_that_is_promoted_by_hand_during_the_outage
 ) -> None:
     fleet = await lab.deploy("p -> r1")
     p, r1 = fleet
-    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL, asynchronous=True) as suite:
         await suite.settled(fleet)
         node, nodes = suite.node(1), {"PRIMACY_NODES": str(suite.node(1).node)}
 

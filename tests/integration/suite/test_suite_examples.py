@@ -90,7 +90,9 @@ async def test_consul_of_a_site_that_is_cut_off_loses_the_primary(lab: Lab, tmp_
             f"-template={REPOSITORY}/examples/consul-template/haproxy.cfg.tpl:{rendered}",
             f"-template={tmp_path}/ipv6.tpl:{ipv6}",
         )
-        async with Suite(fleet, tmp_path / "suite", linked=True, settings=NAMED, settings_for={1: of_site}) as suite:
+        async with Suite(
+            fleet, tmp_path / "suite", linked=True, settings=NAMED, settings_for={1: of_site}, asynchronous=True
+        ) as suite:
             await suite.settled(fleet)
             local = suite.node(1)
             discovery = [local.processes[Service.DISCOVERY].pid]
@@ -135,7 +137,7 @@ async def test_bot_answers_and_acknowledges_for_a_named_person(lab: Lab, tmp_pat
     async def say(text: str, user_id: str = "U1", secret: bytes = b"secret") -> str:
         return await asyncio.to_thread(post, text, user_id, secret)
 
-    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=NAMED) as suite:
+    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=NAMED, asynchronous=True) as suite:
         await suite.settled(fleet)
         gateway = f"http://{suite.node(1).node.endpoint(Service.GATEWAY)}"
         bot = (sys.executable, str(REPOSITORY / "examples/chat/bot.py"), gateway, str(lease.port))

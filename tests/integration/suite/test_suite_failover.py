@@ -39,7 +39,7 @@ pytestmark = [pytest.mark.timeout(240)]
 )
 async def test_replica_takes_over_from_a_killed_primary(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> r1 r2(r3)", flavor=flavor, semi_sync=True)
-    async with Suite(fleet, tmp_path, default_timers=True) as suite:
+    async with Suite(fleet, tmp_path, default_timers=True, asynchronous=True) as suite:
         await suite.settled(fleet)
         with Writer((fleet.primary, *fleet.replicas)) as writer:
             await eventually(lambda: writer.count > 100, within=20)
@@ -62,7 +62,7 @@ async def test_replica_takes_over_from_a_killed_primary(lab: Lab, tmp_path: Path
 @pytest.mark.mysql
 async def test_leader_that_dies_with_the_primary_is_replaced_and_a_replica_promoted(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
-    async with Suite(fleet, tmp_path) as suite:
+    async with Suite(fleet, tmp_path, asynchronous=True) as suite:
         await suite.settled(fleet)
         leader = await suite.leader()
         with Writer((fleet.primary, *fleet.replicas)) as writer:
@@ -79,7 +79,7 @@ async def test_leader_that_dies_with_the_primary_is_replaced_and_a_replica_promo
 @pytest.mark.mysql
 async def test_isolated_leader_does_not_act(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
-    async with Suite(fleet, tmp_path, linked=True) as suite:
+    async with Suite(fleet, tmp_path, linked=True, asynchronous=True) as suite:
         await suite.settled(fleet)
         isolated = await suite.leader()
         others = [node for node in suite.nodes if node is not isolated]
@@ -103,7 +103,7 @@ async def test_isolated_leader_does_not_act(lab: Lab, tmp_path: Path) -> None:
 @pytest.mark.mysql
 async def test_without_a_quorum_nothing_is_changed_and_the_blocker_is_named(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
-    async with Suite(fleet, tmp_path) as suite:
+    async with Suite(fleet, tmp_path, asynchronous=True) as suite:
         await suite.settled(fleet)
         survivor = suite.node(1)
         for node in suite.nodes[1:]:
@@ -132,7 +132,7 @@ async def test_without_a_quorum_nothing_is_changed_and_the_blocker_is_named(lab:
 @pytest.mark.parametrize("fault", ["cut", "hang"])
 async def test_primary_that_only_we_cannot_reach_is_left_alone(lab: Lab, tmp_path: Path, fault: str) -> None:
     fleet = await lab.deploy("p -> r1 r2", behind_proxies=True)
-    async with Suite(fleet, tmp_path) as suite:
+    async with Suite(fleet, tmp_path, asynchronous=True) as suite:
         await suite.settled(fleet)
         await (fleet.primary.network.cut() if fault == "cut" else fleet.primary.network.hang())
 
@@ -163,7 +163,7 @@ async def test_primary_that_only_we_cannot_reach_is_left_alone(lab: Lab, tmp_pat
 async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tmp_path: Path) -> None:
     # It must resume within its semi-sync timeout, also after a slow failover.
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True, options=["--rpl-semi-sync-source-timeout=120000"])
-    async with Suite(fleet, tmp_path) as suite:
+    async with Suite(fleet, tmp_path, asynchronous=True) as suite:
         await suite.settled(fleet)
         await suite.set_policy(failure_timeout=timedelta(seconds=2))
         await suite.caught_up()
@@ -194,7 +194,7 @@ async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tm
 async def test_leader_killed_at_any_moment_of_a_failover_leaves_one_primary(lab: Lab, tmp_path: Path) -> None:
     delays_ms = (60, 120, 180, 260)
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
-    async with Suite(fleet, tmp_path) as suite:
+    async with Suite(fleet, tmp_path, asynchronous=True) as suite:
         for number, delay_ms in enumerate(delays_ms):
             if number:
                 fleet = await lab.deploy("p -> r1 r2", semi_sync=True)

@@ -38,7 +38,7 @@ async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
         f"CHANGE {subject} TO {word.upper()}_HEARTBEAT_PERIOD=30, {word.upper()}_CONNECT_RETRY=60",
         "START REPLICA",
     )
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet)
         primary.vanish()
         await asyncio.sleep(4.5)  # The length of the fault.
@@ -64,7 +64,7 @@ async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
 async def test_timeout_and_outage_count_from_the_last_sign_of_life(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet, timeout = await lab.deploy("p -> r", flavor=flavor, behind_proxies=True), timedelta(seconds=12)
     primary, replica = fleet
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.set_policy(failure_timeout=timeout)
         await suite.settled(fleet)
         pids = [process.pid for process in suite.node(1).processes.values()]

@@ -10,7 +10,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from lab import Account, Flavor
 from lab.eventually import eventually
-from lab.sites import CLUSTER, SQL_ERRORS, Layout, SemiSync, Server, Sites, deploy, subnet
+from lab.sites import ASYNCHRONOUS, CLUSTER, SQL_ERRORS, Layout, SemiSync, Server, Sites, deploy, subnet
 from lab.sites.node import Api, NodeUnavailable
 from tests.faults.campaign import run_rounds
 from tests.faults.claims import Violation
@@ -32,7 +32,7 @@ async def first_failover(sites: Sites) -> recovery_pb2.Recovery:
 
 async def test_claims_hold_through_consecutive_failovers() -> None:
     plans = [Plan(0, Fault(Action.KILL)), Plan(1, Fault(Action.KILL))]
-    layout = Layout("strict", semi_sync=SemiSync.NO_TIMEOUT)
+    layout = Layout("strict", semi_sync=SemiSync.NO_TIMEOUT, fleet_policy=ASYNCHRONOUS)
     outcomes = [outcome async for outcome in run_rounds(layout, plans, patience=5)]
     for outcome in outcomes:
         assert not outcome.failed, outcome.report
@@ -48,7 +48,7 @@ async def test_soak_rejects_an_asynchronous_cluster_that_loses_writes(flavor: Fl
 
 
 async def test_no_loss_is_not_claimed_while_the_old_primary_can_acknowledge() -> None:
-    async with deploy(Layout("semi-sync", semi_sync=SemiSync.DEFAULT_TIMEOUT)) as sites:
+    async with deploy(Layout("semi-sync", semi_sync=SemiSync.DEFAULT_TIMEOUT, fleet_policy=ASYNCHRONOUS)) as sites:
         old_primary = await sites.primary()
         await sites.require("status")
         # The claim needs a reading that is younger than the timeout, which a slow failover would not have by default.
@@ -70,7 +70,7 @@ async def test_no_loss_is_not_claimed_while_the_old_primary_can_acknowledge() ->
 @pytest.mark.mariadb
 @pytest.mark.parametrize("is_back", [True, False], ids=["beside its successor", "while its successor is down"])
 async def test_former_primary_with_its_old_replicas_gets_its_role_back_only_from_an_operator(is_back: bool) -> None:
-    async with deploy(Layout("asynchronous", flavor=Flavor.MARIADB)) as sites:
+    async with deploy(Layout("asynchronous", flavor=Flavor.MARIADB, fleet_policy=ASYNCHRONOUS)) as sites:
         former, primary, lagging = sites.servers
         await sites.require("status")
         await lagging.kill()
@@ -112,7 +112,9 @@ async def test_former_primary_with_its_old_replicas_gets_its_role_back_only_from
 
 @pytest.mark.mariadb
 async def test_commits_that_wait_for_refused_replicas_are_critical_although_the_log_cannot_be_read() -> None:
-    async with deploy(Layout("strict", flavor=Flavor.MARIADB, semi_sync=SemiSync.NO_TIMEOUT)) as sites:
+    async with deploy(
+        Layout("strict", flavor=Flavor.MARIADB, semi_sync=SemiSync.NO_TIMEOUT, fleet_policy=ASYNCHRONOUS)
+    ) as sites:
         for replica in sites.servers[1:]:
             await replica.sql("STOP SLAVE", "CHANGE MASTER TO MASTER_PASSWORD = 'outdated'", "START SLAVE")
 
@@ -123,7 +125,7 @@ async def test_commits_that_wait_for_refused_replicas_are_critical_although_the_
 
 
 async def test_failover_works_after_the_password_of_recovery_was_rotated() -> None:
-    async with deploy(Layout("pair", "p@dc1 -> r1@dc2")) as sites:
+    async with deploy(Layout("pair", "p@dc1 -> r1@dc2", fleet_policy=ASYNCHRONOUS)) as sites:
         primary, replica = sites.servers
         account = Account(sites.credentials.management.user, "rotated")
         await primary.sql(f"ALTER USER {account.user} IDENTIFIED BY '{account.password}'")

@@ -65,7 +65,7 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
                 # The alias of a cluster that nobody has named.
                 "PRIMACY_RECOVERY_PROXYSQL_HOSTGROUPS": json.dumps([f"{first.endpoint}=10"]),
             }
-            async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
+            async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings, asynchronous=True) as suite:
                 await suite.settled(fleet)
                 port = int(suite.node(1).node.endpoint(Service.GATEWAY).rpartition(":")[2])
                 async with behind_haproxy(suite, fleet) as routed:
@@ -95,7 +95,7 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
 async def test_reads_outlive_a_primary_that_is_not_replaced(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> r1", flavor=flavor)
     replica, account = fleet["r1"], fleet.credentials.app
-    async with Suite(fleet, tmp_path, nodes=1, policy="observe") as suite:
+    async with Suite(fleet, tmp_path, nodes=1, policy="observe", asynchronous=True) as suite:
 
         async def is_silent_for_long() -> bool:
             (channel,) = (await suite.node(1).instances())[replica.endpoint].channels
@@ -134,7 +134,7 @@ async def test_starved_nodes_interrupt_no_application(
     lab: Lab, tmp_path: Path, flavor: Flavor, durability: Durability
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True)
-    async with Suite(fleet, tmp_path, default_timers=True) as suite:
+    async with Suite(fleet, tmp_path, default_timers=True, asynchronous=True) as suite:
         await suite.settled(fleet, within=120)
         await suite.set_policy(durability=durability)
         async with haproxy_of(suite, fleet) as (proxy, cluster, port):

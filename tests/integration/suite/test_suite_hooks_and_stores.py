@@ -103,7 +103,7 @@ async def test_hooks_and_stores_go_along_with_a_failover_and_never_delay_it(
             "PRIMACY_RECOVERY_KEY_VALUE_STORES": json.dumps([etcd.address, DOWN, hanging]),
             "PRIMACY_RECOVERY_KEY_VALUE_INTERVAL": "500ms",
         }
-        async with Suite(fleet, tmp_path / "suite", settings=settings) as suite:
+        async with Suite(fleet, tmp_path / "suite", settings=settings, asynchronous=True) as suite:
             await suite.settled(fleet)
             (entry,) = (await suite.node(1).primaries()).values()
             key = f"mysql/master/{entry.alias}"

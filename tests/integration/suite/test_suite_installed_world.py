@@ -17,7 +17,7 @@ from primacy.recovery.v1.health_pb2 import Story
 
 from lab import Flavor
 from lab.eventually import eventually
-from lab.sites import CLUSTER, Environment, Layout, Naming, OptionFile, Server, World, install_world
+from lab.sites import ASYNCHRONOUS, CLUSTER, Environment, Layout, Naming, OptionFile, Server, World, install_world
 from lab.sites.node import NodeUnavailable
 from lab.sites.server import PORT
 
@@ -28,7 +28,14 @@ MARIADB = pytest.mark.mariadb
 
 
 def pair(flavor: Flavor) -> Layout:
-    return Layout("world", "p@dc1 -> r1@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1", "dc2"))
+    return Layout(
+        "world",
+        "p@dc1 -> r1@dc2",
+        flavor,
+        option_file=OptionFile.ALL_READ_ONLY,
+        node_sites=("dc1", "dc2"),
+        fleet_policy=ASYNCHRONOUS,
+    )
 
 
 async def await_writes_on(world: World, server: Server, within_s: float = 90) -> None:
@@ -262,7 +269,9 @@ async def test_node_that_restarts_while_dns_hangs_uses_stored_addresses_that_it_
     "flavor", [pytest.param(Flavor.MYSQL, marks=MYSQL), pytest.param(Flavor.MARIADB, marks=MARIADB)]
 )
 async def test_strict_cluster_that_follows_the_preflight_needs_no_dns_for_a_failover(flavor: Flavor) -> None:
-    layout = Layout("world", flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1",))
+    layout = Layout(
+        "world", flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1",), fleet_policy=ASYNCHRONOUS
+    )
     async with install_world(layout, applications=False) as world:
         primary, preferred, _ = world.servers
         await world.require(f"policy set {CLUSTER} --durability strict --reason test")
@@ -288,7 +297,9 @@ async def test_strict_cluster_that_follows_the_preflight_needs_no_dns_for_a_fail
 )
 async def test_strict_writes_resume_while_dns_hangs_for_stock_servers(flavor: Flavor) -> None:
     """The replica looks up its dead source, and the new primary then looks up the replica."""
-    layout = Layout("world", flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1",))
+    layout = Layout(
+        "world", flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1",), fleet_policy=ASYNCHRONOUS
+    )
     async with install_world(layout, applications=False) as world:
         primary, preferred, sibling = world.servers
         await world.require(f"policy set {CLUSTER} --durability strict --reason test")

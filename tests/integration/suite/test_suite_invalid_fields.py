@@ -58,7 +58,7 @@ async def reported_paths(channel: Any, path: str, request: Any) -> set[str]:
 
 async def test_every_public_method_reports_all_invalid_fields(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1")
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet, within=120)
         channel = suite.node(1).channel(Service.RECOVERY)
         messages, unreported = GetMessages(contract_files()), {}
@@ -106,7 +106,7 @@ async def refusal_of(channel: Any, path: str, request: Any) -> str:
 
 async def test_every_public_method_takes_a_cluster_by_its_name(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1")
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet, within=120)
         node, replica = suite.node(1), fleet["r1"].endpoint
         assert (await primacy("cluster", "name", "set", replica, "shop", "--nodes", str(node.node))).code == 0

@@ -32,7 +32,7 @@ async def fail_over(directory: Path, response: Response, source_host: str, names
         for replica in (a, b):
             await replica.execute("STOP REPLICA", f"CHANGE MASTER TO MASTER_HOST = '{source_host}'", "START REPLICA")
         seeds = [f"{server.name}.test:{server.port}" for server in fleet]
-        async with suite_of(fleet, directory, seeds) as suite:
+        async with suite_of(fleet, directory, seeds, asynchronous=True) as suite:
 
             async def is_ready() -> bool:
                 """Recovery has logged in to each server, and discovery has its address."""

@@ -13,7 +13,7 @@ from pymysql import Connection
 
 from lab import Flavor
 from lab.eventually import eventually
-from lab.sites import CLUSTER, Environment, Layout, OptionFile, Server, World, install_world
+from lab.sites import ASYNCHRONOUS, CLUSTER, Environment, Layout, OptionFile, Server, World, install_world
 from lab.sites.application import LOCAL_PROXY
 from lab.sites.network import address
 from lab.sites.server import SQL_ERRORS, connect
@@ -23,7 +23,14 @@ FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=fla
 
 
 def pair(flavor: Flavor, *node_sites: str) -> Layout:
-    return Layout("world", "p@dc1 -> r1@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=node_sites)
+    return Layout(
+        "world",
+        "p@dc1 -> r1@dc2",
+        flavor,
+        option_file=OptionFile.ALL_READ_ONLY,
+        node_sites=node_sites,
+        fleet_policy=ASYNCHRONOUS,
+    )
 
 
 async def await_writes_on(world: World, server: Server) -> None:

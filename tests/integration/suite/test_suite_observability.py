@@ -70,7 +70,7 @@ async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path:
             "PRIMACY_RECOVERY_LINK_URL": "https://primacy.example/{recovery_id}",
         }
         async with (
-            Suite(fleet, tmp_path, nodes=1, settings=settings) as suite,
+            Suite(fleet, tmp_path, nodes=1, settings=settings, asynchronous=True) as suite,
             Prometheus(tmp_path, [suite.node(1).node.endpoint(Service.GATEWAY)]) as prometheus,
         ):
             await suite.settled(fleet)

@@ -33,7 +33,7 @@ async def test_what_the_leader_alone_sees_waits_for_the_others_and_for_silent_on
     lab: Lab, tmp_path: Path
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", behind_proxies=True)
-    async with Suite(fleet, tmp_path, settings=_STEADY) as suite:
+    async with Suite(fleet, tmp_path, settings=_STEADY, asynchronous=True) as suite:
         await suite.settled(fleet)
         leader = await suite.leader()
         others = [node for node in suite.nodes if node is not leader]

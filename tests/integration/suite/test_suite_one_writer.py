@@ -43,7 +43,7 @@ async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_
     await r2.execute("STOP REPLICA")
     for each in (r2, p):
         await replicate(each, r1)
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet, primary=r1)
         node = suite.node(1)
         cluster = await cluster_of(node, r1)
@@ -75,7 +75,7 @@ async def test_former_primary_that_comes_back_writable_is_fenced_although_it_rep
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2")
     p, r1, _ = fleet
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet)
         node = suite.node(1)
         request = recovery_pb2.StartSwitchoverRequest(cluster=await cluster_of(node, p), successor=endpoint(r1))
@@ -125,7 +125,7 @@ async def test_former_primary_is_fenced_although_a_replica_has_its_uuid(lab: Lab
         return int(await copy.status("Uptime")) > 4
 
     await eventually(has_run_for_seconds, within=30)
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = Operator(suite, fleet)
 
         async def advises_new_uuid() -> bool:
@@ -148,7 +148,7 @@ async def test_replicas_with_one_uuid_are_both_made_read_only_when_they_start_wr
     lab: Lab, tmp_path: Path
 ) -> None:
     p, r, copy = fleet = await lab.deploy("p -> r copy")
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         await suite.settled(fleet)
         shutil.copy(r.data / "auto.cnf", copy.data / "auto.cnf")
         for replica in (copy, r):
@@ -166,7 +166,7 @@ async def test_strict_primary_that_starts_writable_is_reported_and_reopened_with
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB, semi_sync=True)
     p = fleet.primary
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet)
 
         async def has_readiness(reason: str) -> bool:
@@ -195,7 +195,7 @@ async def test_primary_that_starts_writable_beside_a_replica_promoted_by_hand_is
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2")
     p, r1, _ = fleet
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.set_policy(min_observers=2, without_observers=WithoutObservers.WAIT)  # No failover starts.
         await suite.settled(fleet)
         node = suite.node(1)

@@ -100,7 +100,7 @@ async def _moves(client: Client, fleet: Fleet) -> None:
 async def test_requests_of_orchestrator_client(tmp_path: Path) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB)
-        async with Suite(fleet, tmp_path / "suite", nodes=1) as suite:
+        async with Suite(fleet, tmp_path / "suite", nodes=1, asynchronous=True) as suite:
             await suite.settled(fleet, within=120)
             client = Client(suite.node(1).node.base_port + Service.GATEWAY.value)
 

@@ -42,7 +42,7 @@ async def test_mysql_keeps_the_applied_settings_in_a_restart(lab: Lab, tmp_path:
         await server.start(persisted=True)
         assert await is_read_only(server)
 
-    async with suite_of(fleet, tmp_path) as suite, command_for(fleet, tmp_path, restart) as command:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite, command_for(fleet, tmp_path, restart) as command:
         operator = await named_shop(suite, fleet)
         assert await problems(operator) >= {"not-ready", "connect-retry-count", "super-read-only", "read-only-at-start"}
         assert "each commit waits for the disk" in await operator.run("preflight shop --apply", code=2)
@@ -69,7 +69,7 @@ async def test_strict_mariadb_is_healthy_only_with_the_printed_option_file(lab: 
         await server.shutdown()
         await server.start(*(f"--{name}={value}" for name, value in options))
 
-    async with suite_of(fleet, tmp_path) as suite, command_for(fleet, tmp_path, restart) as command:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite, command_for(fleet, tmp_path, restart) as command:
         operator = await named_shop(suite, fleet)
         output = await operator.run("preflight shop --apply --yes")
         assert "SET GLOBAL sync_binlog" not in output

@@ -159,7 +159,9 @@ async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous:
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(tmp_path)),
     }
-    async with Suite(fleet, tmp_path / "suite", seeds=fleet.endpoints, settings=settings, checkout=previous) as suite:
+    async with Suite(
+        fleet, tmp_path / "suite", seeds=fleet.endpoints, settings=settings, checkout=previous, asynchronous=True
+    ) as suite:
         first, second, third = suite.nodes
         await suite.settled(fleet, within=_WITHIN_S)
         await run(first, f"cluster name set {fleet.primary.endpoint} shop")

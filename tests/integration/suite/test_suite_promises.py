@@ -84,7 +84,9 @@ async def test_failed_label_query_allows_no_promotion_in_another_data_centre(lab
     fleet = await lab.deploy("p@dc1 -> far@dc2 near@dc1")
     p, far, near = fleet
     queries = "SELECT name AS region FROM lab.missing; SELECT data_center FROM lab.placement"
-    async with Suite(fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_LABELS_QUERY": queries}) as suite:
+    async with Suite(
+        fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_LABELS_QUERY": queries}, asynchronous=True
+    ) as suite:
         await suite.set_policy(prevent_cross_region=True)
         # The fleet never counts as settled, because the failing query leaves each reading incomplete.
         await eventually(suite.node(1).primaries, within=60, message=suite.logs)

@@ -113,7 +113,9 @@ async def managed(
         await insert(fleet.primary, 1)
         await fleet.caught_up()
         await fleet.primary.execute(*first)
-        suite = await stack.enter_async_context(Suite(fleet, directory / "suite", nodes=1, settings=settings))
+        suite = await stack.enter_async_context(
+            Suite(fleet, directory / "suite", nodes=1, settings=settings, asynchronous=True)
+        )
         if fleet.replicas:
             await suite.settled(fleet)
         else:  # A single server is not published.
@@ -182,7 +184,7 @@ async def delayed_replica(flavor: Flavor, directory: Path, delay: str) -> AsyncI
         p, r = fleet
         await insert(p, 1)
         await fleet.caught_up()
-        async with Suite(fleet, directory, nodes=1) as suite:
+        async with Suite(fleet, directory, nodes=1, asynchronous=True) as suite:
             await suite.settled(fleet)
             assert (result := await run(suite, f"server replication delay {r.endpoint} {delay}")).code == 0, result.err
             yield suite, fleet
@@ -676,7 +678,7 @@ async def test_failed_check_changes_nothing_and_failed_hook_that_wrote_needs_a_r
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(tmp_path)),
         "PRIMACY_RECOVERY_HOOKS": json.dumps({"rebuild": [hook]}),
     }
-    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
+    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings, asynchronous=True) as suite:
         await suite.settled(fleet)
 
         async def is_reported() -> bool:

@@ -83,7 +83,7 @@ async def named_cluster(directory: Path, flavor: Flavor, topology: str) -> Async
                 f"{change} TO {source}_HOST = 'p.test', {source}_HEARTBEAT_PERIOD = {HEARTBEAT_S}",
                 "START REPLICA",
             )
-        async with suite_of(fleet, directory, list(map(endpoint_of, fleet))) as suite:
+        async with suite_of(fleet, directory, list(map(endpoint_of, fleet)), asynchronous=True) as suite:
             cluster = Cluster(fleet, suite, dns)
             await cluster.until(suite.node(1).primaries)
             await cluster.until(partial(cluster.has_heartbeat, HEARTBEAT_S))

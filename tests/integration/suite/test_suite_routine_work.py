@@ -50,7 +50,7 @@ async def dumping(replica: LabInstance, primary: LabInstance) -> AsyncIterator[N
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_pair_fails_over_during_a_dump(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         await named_shop(suite, fleet)
         async with dumping(r, p):
             await p.execute("ALTER TABLE app.large ADD note INT")  # The dump holds a lock on this table.
@@ -100,7 +100,7 @@ async def test_replica_with_a_physical_backup_stays_stopped_and_acknowledges(tmp
 async def test_switchover_reads_a_corrected_replica_again(lab: Lab, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
     await r.execute("SET GLOBAL time_zone = '+05:00'")
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await eventually(lambda: status_has(suite, "No replica is ready"), within=90)
         await r.execute(f"SET GLOBAL time_zone = '{await p.variable('time_zone')}'")
@@ -110,7 +110,7 @@ async def test_switchover_reads_a_corrected_replica_again(lab: Lab, tmp_path: Pa
 @pytest.mark.mariadb
 async def test_switchover_ends_the_downtime_of_its_target(lab: Lab, tmp_path: Path) -> None:
     p, a, b = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("server downtime begin {a} --for 2h --reason disk")
         assert "its downtime" in " ".join((await operator.run("switchover shop --to {a}")).split())

@@ -65,7 +65,7 @@ async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
     p, r1, r2 = fleet
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet)
         await switch_recoveries(suite, "off")
         await insert(p, 1)
@@ -94,7 +94,7 @@ async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
 async def test_primary_that_restarts_without_transactions_of_a_replica_is_replaced(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r")
     p, r = fleet
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await insert(p, 1)
         await suite.settled(fleet)
         await switch_recoveries(suite, "off")
@@ -125,7 +125,7 @@ async def test_replica_with_a_purged_errant_transaction_is_not_preferred(lab: La
     p, r1, r2 = fleet
     await r1.execute("SET GLOBAL super_read_only = OFF", "CREATE DATABASE errant", "SET GLOBAL super_read_only = ON")
     await r1.execute("FLUSH BINARY LOGS", "PURGE BINARY LOGS TO 'binlog.000002'")
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await eventually(suite.node(1).primaries, within=60, retry_on=grpc.aio.AioRpcError)
         await suite.discover(p)
         done = await command(suite, "server", "rule", "set", r1.endpoint, "prefer")
@@ -144,7 +144,7 @@ async def test_loss_of_a_primary_that_is_cut_off_is_corrected_when_it_returns(
     timeout = f"--rpl-semi-sync-source-timeout={10_000 if falls_back else 2**32 - 1}"
     fleet = await lab.deploy("p -> r", semi_sync=True, behind_proxies=True, options=[timeout])
     p, _ = fleet
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await insert(p, 1)
         await suite.settled(fleet)
         p.network.spare(lambda _: False)
@@ -182,7 +182,7 @@ async def test_loss_of_a_switchover_is_corrected_if_a_client_overrides_tx_read_o
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": fleet.credentials.replication.user,
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(fleet.credentials.replication.password_file(tmp_path)),
     }
-    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
+    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings, asynchronous=True) as suite:
         await suite.settled(fleet)
         with p.connect(account=fleet.credentials.app):
             done = await command(suite, "switchover", p.endpoint)

@@ -63,7 +63,7 @@ async def test_defaults_of_sessions_do_not_matter(lab: Lab, tmp_path: Path, flav
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": fleet.credentials.replication.user,
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(fleet.credentials.replication.password_file(tmp_path)),
     }
-    async with Suite(fleet, tmp_path, nodes=1, settings=settings) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings=settings, asynchronous=True) as suite:
         await suite.set_policy(failure_timeout=timedelta(seconds=2))
         await suite.settled(fleet)
         operator = Operator(suite, fleet)

@@ -16,13 +16,15 @@ from lab import Flavor
 from lab.busy import one_core_host
 from lab.eventually import eventually
 from lab.nodes.forked import REPOSITORY
-from lab.sites import CLUSTER, Environment, Layout, OptionFile, Server, World, install_world
+from lab.sites import ASYNCHRONOUS, CLUSTER, Environment, Layout, OptionFile, Server, World, install_world
 from lab.sites.node import Node, NodeUnavailable
 from tests.integration.suite.test_suite_installed_world import await_health, await_writes_on
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.mariadb]
 
-_LAYOUT = Layout("shared", "p@dc1 -> r1@dc2", Flavor.MARIADB, option_file=OptionFile.ALL_READ_ONLY)
+_LAYOUT = Layout(
+    "shared", "p@dc1 -> r1@dc2", Flavor.MARIADB, option_file=OptionFile.ALL_READ_ONLY, fleet_policy=ASYNCHRONOUS
+)
 _BUSY_SESSIONS, _BUSY_S = 16, 12
 """The load lasts for four failure timeouts of a strict cluster."""
 _SYSTEM_WEIGHT = 100

@@ -74,7 +74,10 @@ async def test_stalled_primary_is_replaced_and_acknowledges_nothing(
     timeout = f"--loose-rpl-semi-sync-{'master' if flavor is Flavor.MARIADB else 'source'}-timeout=86400000"
     fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=not full, options=[timeout])
     primary, replica = fleet
-    async with on_own_disk(primary, tmp_path / "disk") as disk, Suite(fleet, tmp_path, nodes=1) as suite:
+    async with (
+        on_own_disk(primary, tmp_path / "disk") as disk,
+        Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite,
+    ):
         await suite.settled(fleet)
         await suite.set_policy(stall_timeout=timedelta(seconds=3))
         assert not any(await write(primary))
@@ -126,7 +129,10 @@ async def test_primary_whose_writes_hang_before_their_commit_is_replaced(lab: La
     require_privileges()
     fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
     primary = fleet.primary
-    async with on_own_disk(primary, tmp_path / "disk") as disk, Suite(fleet, tmp_path, nodes=1) as suite:
+    async with (
+        on_own_disk(primary, tmp_path / "disk") as disk,
+        Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite,
+    ):
         await primary.execute("CREATE TABLE app.large (id INT PRIMARY KEY, body MEDIUMBLOB)")
         await suite.settled(fleet)
         await suite.set_policy(stall_timeout=timedelta(seconds=3))
@@ -170,7 +176,10 @@ async def test_primary_whose_status_hangs_behind_a_commit_is_replaced(lab: Lab, 
     async def is_flushing() -> bool:
         return await write_count() > count_before
 
-    async with on_own_disk(primary, tmp_path / "disk") as disk, Suite(fleet, tmp_path, nodes=1) as suite:
+    async with (
+        on_own_disk(primary, tmp_path / "disk") as disk,
+        Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite,
+    ):
         await suite.settled(fleet)
         await suite.set_policy(stall_timeout=timedelta(seconds=3))
         assert not any(await write(primary))

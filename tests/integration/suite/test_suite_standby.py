@@ -50,7 +50,7 @@ async def test_change_of_region_and_back(lab: Lab, tmp_path: Path, flavor: Flavo
     fleet = await lab.deploy("p -> a x(y)", flavor=flavor)
     await fleet.caught_up()
     await promote_by_hand(fleet["x"])  # A cluster of its own, as if restored from a backup.
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = Operator(suite, fleet), suite.node(1)
         await suite.leader()
 
@@ -99,7 +99,7 @@ async def test_loss_of_a_region_is_accepted_once_under_strict_durability(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
     p, a, x, y = fleet = await lab.deploy("p -> a x(y)", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("cluster standby set {x} --of shop --name dr")
         await operator.run("policy set shop --durability strict --reason test", within_s=90)

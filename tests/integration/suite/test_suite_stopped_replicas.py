@@ -55,7 +55,7 @@ async def test_only_a_passing_stop_ends_by_itself(flavor: Flavor, tmp_path: Path
         await fleet.caught_up()
         if flavor is Flavor.MYSQL:
             await r1.execute("STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_RETRY_COUNT = 2", "START REPLICA")
-        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
+        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS, asynchronous=True) as suite:
             await suite.settled(fleet)
             operator, soon = Operator(suite, fleet), partial(eventually, within=30, message=suite.logs)
 
@@ -97,7 +97,7 @@ async def test_replica_reconnects_when_its_source_returns_during_a_long_pause(fl
     async with Lab() as lab:
         p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor)
         await lengthen_pause(r1, flavor)
-        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
+        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS, asynchronous=True) as suite:
             await suite.settled(fleet)
             operator = Operator(suite, fleet)
             await operator.run("pause {p} --reason test")
@@ -116,7 +116,7 @@ async def test_reopening_reconnects_the_replica_that_acknowledges(flavor: Flavor
     async with Lab() as lab:
         p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor, semi_sync=True)
         await lengthen_pause(r1, flavor)
-        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
+        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS, asynchronous=True) as suite:
             await suite.settled(fleet)
             await suite.set_policy(min_observers=2, without_observers=WithoutObservers.WAIT)  # No failover starts.
             await suite.caught_up()
@@ -141,7 +141,7 @@ async def threads_of(replica: LabInstance) -> tuple[str, str, str]:
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_stops_of_an_operator_outlast_every_change_of_source(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
     p, a, b, by_command, by_sql, until, io_only = fleet = await lab.deploy("p -> a b c s u i", flavor=flavor)
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         change = "REPLICATION SOURCE TO SOURCE" if flavor is Flavor.MYSQL else "MASTER TO MASTER"
         for delayed in (by_command, until):
@@ -187,7 +187,7 @@ async def test_stops_of_an_operator_outlast_every_change_of_source(lab: Lab, fla
 async def test_starts_continue_for_as_long_as_a_link_is_down(lab: Lab, tmp_path: Path) -> None:
     _, replica = fleet = await lab.deploy("p -> r")
     change = "CHANGE REPLICATION SOURCE TO SOURCE_RETRY_COUNT = 2, SOURCE_BIND = '{}'"
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         await named_shop(suite, fleet)
         # A probe between these statements would see the stop of an operator, and may miss the second in which it runs.
         suite.node(1).signal(signal.SIGSTOP)
@@ -206,7 +206,7 @@ async def test_stopped_replica_with_the_last_write_is_promoted_only_by_name(
     lab: Lab, flavor: Flavor, tmp_path: Path
 ) -> None:
     p, a, stopped = fleet = await lab.deploy("p -> a s", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await suite.set_policy(durability=Durability.STRICT)
         await eventually(partial(is_strict_in_force, suite.node(1)), within=60)
@@ -233,7 +233,7 @@ async def test_stopped_replica_with_the_last_write_is_promoted_only_by_name(
 async def test_late_stop_of_a_move_is_undone_unless_it_was_ordered(flavor: Flavor, order: str, tmp_path: Path) -> None:
     async with Lab() as lab:
         p, moved, held, _ = fleet = await lab.deploy("p -> moved held target", flavor=flavor)
-        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
+        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS, asynchronous=True) as suite:
             await suite.settled(fleet)
             operator, soon = Operator(suite, fleet), partial(eventually, within=30, message=suite.logs)
 
@@ -263,7 +263,7 @@ async def test_late_stop_of_a_move_is_undone_unless_it_was_ordered(flavor: Flavo
 async def test_commits_resume_after_a_late_stop_of_the_only_semi_sync_replica(flavor: Flavor, tmp_path: Path) -> None:
     async with Lab() as lab:
         p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor, semi_sync=True)
-        async with suite_of(fleet, tmp_path) as suite:
+        async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
             operator = await named_shop(suite, fleet)
             await suite.set_policy(durability=Durability.STRICT)
             await eventually(partial(is_strict_in_force, suite.node(1)), within=60)

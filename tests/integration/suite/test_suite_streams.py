@@ -177,7 +177,7 @@ def test_no_stream_is_left_out() -> None:
 
 async def test_every_stream_adds_up_to_its_list(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet)
         node, primary, replica = suite.node(1), fleet.primary.endpoint, fleet["r1"].endpoint
 
@@ -220,7 +220,7 @@ async def test_every_stream_adds_up_to_its_list(lab: Lab, tmp_path: Path) -> Non
 
 async def test_commands_pass_over_a_first_node_that_is_cut_off_or_wiped(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1")
-    async with Suite(fleet, tmp_path, linked=True) as suite:
+    async with Suite(fleet, tmp_path, linked=True, asynchronous=True) as suite:
         await suite.settled(fleet)
         leader = await suite.leader()
         first, second = (node for node in suite.nodes if node is not leader)

@@ -125,7 +125,7 @@ async def test_primary_is_exported_and_rebuilt_after_a_power_loss(tmp_path: Path
 @pytest.mark.mariadb
 async def test_status_reports_in_advance_that_no_copy_is_possible(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet)
         await suite.set_policy(durability=Durability.STRICT)
         await eventually(lambda: status_has(suite, "may need a rebuild from another server"), within=60)

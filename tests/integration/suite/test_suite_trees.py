@@ -118,7 +118,7 @@ async def test_only_replica_of_a_hung_intermediate_primary_is_moved(lab: Lab, tm
     net_timeout = f"{'slave' if flavor is Flavor.MARIADB else 'replica'}_net_timeout"
     await leaf.execute(f"SET GLOBAL {net_timeout} = 600")
     await set_heartbeat(leaf, 30)
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet)
 
         m.stop()

@@ -25,7 +25,9 @@ async def test_only_accepted_servers_get_logins_and_their_keys_stay_pinned(tmp_p
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")
         with reading_replicas(fleet.primary, fleet["r1"], 1) as hostile:
-            async with Suite(fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_ALLOW_INSTANCES": "[]"}) as suite:
+            async with Suite(
+                fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_ALLOW_INSTANCES": "[]"}, asynchronous=True
+            ) as suite:
                 node = suite.node(1)
 
                 async def is_pinned(server: LabInstance) -> bool:
@@ -79,7 +81,9 @@ async def test_replicas_at_all_addresses_of_a_mariadb_primary_take_part_in_its_f
         async with TcpProxy(primary.host, primary.port) as network:
             await connect(early, network.host, network.port)
             settings = {"PRIMACY_DISCOVERY_IGNORE_INSTANCES": f'[":{network.port}$"]'}
-            async with Suite(fleet, tmp_path, nodes=1, seeds=fleet.endpoints, settings=settings) as suite:
+            async with Suite(
+                fleet, tmp_path, nodes=1, seeds=fleet.endpoints, settings=settings, asynchronous=True
+            ) as suite:
 
                 async def is_one_cluster(*redirected: LabInstance) -> bool:
                     known = await suite.node(1).instances()

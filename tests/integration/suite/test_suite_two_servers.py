@@ -23,7 +23,7 @@ from lab.nodes.agent import agent_of
 from lab.nodes.operator import Operator, named_shop, suite_of
 from lab.nodes.outcome import ended_recovery, is_writable
 from lab.nodes.suite import Suite
-from lab.sites import Layout, OptionFile, deploy, subnet
+from lab.sites import ASYNCHRONOUS, Layout, OptionFile, deploy, subnet
 from lab.supervised import supervised
 from lab.writer import Writer
 from services.shared.runtime.config.nodes import Service
@@ -98,7 +98,7 @@ async def pair_of(
     if flavor is Flavor.MYSQL:
         grants = ("CLONE_ADMIN, BACKUP_ADMIN ON *.*", "INSERT ON mysql.plugin")
         await fleet["p"].execute(*(f"GRANT {grant} TO {fleet.credentials.management.user}" for grant in grants))
-    async with suite_of(fleet, directory, clock=clock) as suite:
+    async with suite_of(fleet, directory, clock=clock, asynchronous=True) as suite:
         pair = Pair(fleet, suite, await named_shop(suite, fleet))
         await pair.operator.run(f"policy set shop {policy} --reason test", within_s=90)
         await pair.until(pair.is_in_sync)
@@ -285,7 +285,7 @@ async def test_drain_suspends_semi_sync_that_an_operator_has_set_up(lab: Lab, tm
     primary, replica = fleet
     timeout = f"rpl_semi_sync_{'master' if flavor is Flavor.MARIADB else 'source'}_timeout"
     await primary.execute(f"SET GLOBAL {timeout} = 9000")
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         pair = Pair(fleet, suite, await named_shop(suite, fleet))
         await pair.operator.run("policy set shop --mode act --reason test")
         with pair.writing() as writer:
@@ -300,7 +300,7 @@ async def test_drain_suspends_semi_sync_that_an_operator_has_set_up(lab: Lab, tm
 
 
 async def test_smallest_installation_is_degraded_or_fails_over_but_never_both(flavor: Flavor) -> None:
-    layout = Layout("pair", "p@dc1 -> r@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY)
+    layout = Layout("pair", "p@dc1 -> r@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY, fleet_policy=ASYNCHRONOUS)
     async with deploy(layout) as sites:
         primary, replica = sites.servers
 

@@ -57,7 +57,7 @@ async def test_roll_stops_at_the_first_server_that_accounts_cannot_log_in_to(lab
     for replica in fleet.replicas:
         await replica.execute("STOP REPLICA", "START REPLICA")
     async with (
-        suite_of(fleet, tmp_path) as suite,
+        suite_of(fleet, tmp_path, asynchronous=True) as suite,
         command_for(fleet, tmp_path, lambda server: server.upgrade("8.4")) as command,
     ):
         operator = await named_shop(suite, fleet)
@@ -79,7 +79,7 @@ async def test_roll_soaks_pauses_before_the_primary_and_continues(lab: Lab, tmp_
     options = {"p": ["--innodb-defragment=1"]}
     fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB, version="10.11", options_for=options)
     async with (
-        suite_of(fleet, tmp_path) as suite,
+        suite_of(fleet, tmp_path, asynchronous=True) as suite,
         command_for(fleet, tmp_path, lambda server: server.upgrade("11.8")) as command,
     ):
         operator = await named_shop(suite, fleet)
@@ -120,7 +120,7 @@ async def test_upgrade_from_mysql_5_7_survives_a_crash_of_the_primary(lab: Lab, 
         p.kill()
         await operator.await_roles("shop", {"p": "deposed", first.name: "replica", second.name: "primary"})
 
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         # Only the replica that still runs 5.7 can be the source of both versions.
         async with command_for(fleet, tmp_path, upgrade_and_crash) as command:

@@ -77,7 +77,7 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
     source = fleet["x"]
     await make_outside_source(source, [fleet["p"], fleet["a"]])
     account = source.credentials.replication
-    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:
+    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint], asynchronous=True) as suite:
         operator, node = Operator(suite, fleet), suite.node(1)
         await _import_into_shop(suite, fleet)
 
@@ -131,7 +131,7 @@ async def test_filters_that_a_restart_has_reset_are_reported(lab: Lab, tmp_path:
     fleet = await lab.deploy("p -> a x", flavor=flavor)
     account = fleet.credentials.replication
     await make_outside_source(fleet["x"], [fleet["p"], fleet["a"]])
-    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:
+    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint], asynchronous=True) as suite:
         operator = Operator(suite, fleet)
         await _import_into_shop(suite, fleet)
         (tmp_path / "suite" / f"upstream-{account.user}").write_text(account.password)
@@ -150,7 +150,7 @@ async def test_wrong_password_is_reported_refused_and_repaired(lab: Lab, tmp_pat
     fleet = await lab.deploy("p -> a x", flavor=flavor)
     source, account = fleet["x"], fleet.credentials.replication
     await make_outside_source(source, [fleet["p"], fleet["a"]])
-    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:
+    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint], asynchronous=True) as suite:
         operator, file = Operator(suite, fleet), tmp_path / "suite" / f"upstream-{account.user}"
 
         async def await_status(text: str) -> None:
@@ -208,7 +208,7 @@ async def test_odd_names_and_error_texts_break_no_list(lab: Lab, tmp_path: Path)
     fleet = await lab.deploy("p -> a x", flavor=Flavor.MARIADB)
     (p, a, source), account, odd = fleet, fleet.credentials.replication, "\\_'\"%s{0}[/red]\x1b[2J<b>"
     await make_outside_source(source, [p, a])
-    async with suite_of(fleet, tmp_path, seeds=[p.endpoint, a.endpoint]) as suite:
+    async with suite_of(fleet, tmp_path, seeds=[p.endpoint, a.endpoint], asynchronous=True) as suite:
         operator, node = Operator(suite, fleet), suite.node(1)
         await suite.leader()
         await eventually(node.primaries, within=60, retry_on=grpc.aio.AioRpcError)
@@ -257,7 +257,7 @@ async def test_members_are_read_again_before_an_upstream_is_refused(lab: Lab, tm
     await source.execute("CREATE DATABASE dumped")
     dump = f"SET GLOBAL gtid_purged = '+{await source.variable('gtid_executed')}'"
     # No routine probe reads the replica during the test.
-    async with Suite(fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_POLL": "60s"}) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_POLL": "60s"}, asynchronous=True) as suite:
         operator = Operator(suite, fleet)
         await suite.settled(fleet)
         await p.execute(dump)

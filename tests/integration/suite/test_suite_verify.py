@@ -62,7 +62,7 @@ async def skip_by_sql(primary: LabInstance, replica: LabInstance, first_id: int 
 async def test_difference_is_drift_until_its_tables_are_equal(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor, options_for={"b": ["--replicate-wild-ignore-table=sh_p.ord%"]})
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
 
         async def has_drift(*endpoints: str) -> bool:
@@ -100,7 +100,7 @@ async def test_mended_conflict_needs_no_operator_and_a_failover_overtakes_a_veri
 ) -> None:
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, semi_sync=True)
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
 
         async def is_broken() -> bool:
@@ -136,7 +136,7 @@ async def test_skip_that_no_probe_has_seen_is_found(lab: Lab, tmp_path: Path, fl
     if flavor is Flavor.MYSQL:
         await a.restart()
         await a.execute("START REPLICA")
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         await named_shop(suite, fleet)
         assert await eventually(partial(with_drift, suite.node(1)), within=120) == [a.endpoint]
 
@@ -151,7 +151,7 @@ async def test_skip_that_no_probe_has_seen_is_found(lab: Lab, tmp_path: Path, fl
 async def test_lagging_replica_is_compared_after_the_others(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
 
         async def equal_replicas() -> list[str]:
@@ -177,7 +177,7 @@ async def make_strict(operator: Operator, node: SuiteNode) -> None:
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_skip_counts_before_any_comparison(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         discovery = node.processes[Service.DISCOVERY]
         await operator.run("policy set shop --no-verify-drift --reason test")
@@ -208,7 +208,7 @@ async def test_old_skip_that_was_repaired_prevents_no_failover(lab: Lab, tmp_pat
     await p.execute("CREATE TABLE app.cache (id INT PRIMARY KEY) ENGINE MEMORY")
     await skip_by_sql(p, a)
     await change_unlogged(a, "INSERT INTO app.writes (id) VALUES (2)")
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await make_strict(operator, node)
         await p.execute("DROP TABLE app.cache")
@@ -242,7 +242,7 @@ async def test_drift_outlasts_a_restore_of_the_group(
 ) -> None:
     p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
     await p.execute("INSERT INTO app.writes (id) VALUES (1), (2)")
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await operator.run("server rule set {a} prefer")
         await change_unlogged(a, "DELETE FROM app.writes WHERE id = 2")
@@ -273,7 +273,7 @@ async def test_start_of_a_server_is_advised_before_work_on_the_last_replica(
 ) -> None:
     p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
     await p.execute("INSERT INTO app.writes (id) VALUES " + ", ".join(f"({number})" for number in range(1, 20)))
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
 
         async def advises_start(server: LabInstance) -> bool:
@@ -315,7 +315,7 @@ async def repair_rows(primary: LabInstance, replica: LabInstance, directory: Pat
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_replica_from_a_default_dump_is_repaired_as_advised(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         procedure = "CREATE PROCEDURE shop.refund() DO 1"
         await p.execute(

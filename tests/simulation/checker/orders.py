@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
-from typing import Final
+from typing import Any, Final
 
 from services.ctl.failure import Exit
 from services.recovery.core.model.recovery import Recovery
@@ -37,7 +37,13 @@ _SWITCHES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The options of `primacy policy set` that the checker enforces, with their documented defaults."""
+    """The options of `primacy policy set` that the checker enforces, with their documented defaults.
+
+    The durability and the loss rule are those of a fleet that has declined the default durability.
+
+    Attributes:
+        implied: The values that only the default durability gives, and that a durability or a loss rule ends.
+    """
 
     mode: str = "act"
     durability: str = ""
@@ -60,6 +66,13 @@ class Policy:
     rebuild_unacknowledged: bool | None = None
     start_stopped_replication: bool = True
     purge_logs_older_than: timedelta | None = None
+    implied: frozenset[str] = frozenset()
+
+    def with_options(self, options: Mapping[str, Any]) -> Policy:
+        if options.keys() & {"durability", "loss_rule"}:
+            ended = {name: getattr(Policy(), name) for name in self.implied}
+            return replace(self, **ended | dict(options), implied=frozenset())
+        return replace(self, **options, implied=self.implied - options.keys())
 
     def ignores(self, host: str) -> bool:
         return any(re.search(pattern, host) for pattern in self.promotion_ignore_hosts)
@@ -95,6 +108,11 @@ class Policy:
         if self.is_strict or self.loss_rule == "lossless":
             return 0
         return self.max_lost_transactions if self.loss_rule == "bounded" else math.inf
+
+
+DEFAULT_POLICY: Final = Policy(
+    durability="strict", degrade_after=timedelta(seconds=5), implied=frozenset({"durability", "degrade_after"})
+)
 
 
 @dataclass(slots=True)
@@ -138,7 +156,7 @@ class Orders:
         if command.name == "policy set":
             given = {name: command.values.get(name) for name in (entry.name for entry in fields(Policy))}
             changes = {name: value for name, value in given.items() if value not in (None, (), [])}
-            self.policies.append(replace(self.policies[-1], **changes))
+            self.policies.append(self.policies[-1].with_options(changes))
         elif command.name == "acknowledge" and not (command.values["setback"] or command.values["same_data"]):
             self._acknowledgements.append(_Acknowledgement(command, self.world.now_s))
         elif command.name == "cancel":

@@ -172,6 +172,7 @@ class Server:
     semi_sync_on: bool = False
     acknowledged_count: int = 0
     unacknowledged_count: int = 0
+    waited_s: float = 0.0
     commit_count: int = 0
     blocker_count: int = 0
     shows_super_read_only: bool = False
@@ -465,7 +466,7 @@ class Server:
             is_killed = session is not None and session.is_killed and self.release.kill_ends_wait
             return self._is_acknowledged(count) or not (variables.source_enabled and self.semi_sync_on) or is_killed
 
-        deadline_s = world.now_s + variables.timeout_s
+        start_s, deadline_s = world.now_s, world.now_s + variables.timeout_s
         self.waiting_commits.add(count)
         try:
             while not has_ended():
@@ -475,6 +476,7 @@ class Server:
                     await asyncio.sleep(self.wake_up_s)
         finally:
             self.waiting_commits.discard(count)
+        self.waited_s += (world.now_s - start_s) * self._is_acknowledged(count)
         self.acknowledged_count += self._is_acknowledged(count)
         self.unacknowledged_count += not self._is_acknowledged(count)
         await world.until(lambda: self.runs)

@@ -31,10 +31,12 @@ from services.consensus.core.errors import (
 from services.consensus.core.state.commands import ItemMask, PutItem, RegisterRecovery, RegistryCommand, RemoveItem
 from services.consensus.core.state.encoded_fields import fields_by_number
 from services.consensus.core.state.rows import ITEMS, REVISIONS, Change, ChangeIndex, Row, RowsOf, delete, put
+from services.shared.group_version import FIRST_GROUP_VERSION, GroupVersion
 from services.shared.mapping import milliseconds_to_time
 from services.shared.mysql.pins import extends
+from services.shared.registry import items as shared
 from services.shared.registry.items import Scope
-from services.shared.registry.policy import DEFAULT_POLICY, Policy, effective_policy, values_of
+from services.shared.registry.policy import Policy, effective_policy, values_of
 from services.shared.runtime.errors import DomainError
 
 MESSAGES: Final = {
@@ -159,20 +161,20 @@ def _token_spent(token: Item, tokens: Mapping[str, Item]) -> DomainError | None:
     return None
 
 
-def _contradiction(policy: Item, policies: Mapping[str, Item]) -> DomainError | None:
+def _contradiction(policy: Item, policies: Mapping[str, Item], group_version: int) -> DomainError | None:
     """Check a policy by itself, and each combination of a narrower policy with the policy of the fleet."""
-    if problem := _problem(policy.value):
+    if problem := _problem(policy.value, group_version):
         return Contradiction(problem[0], f"{problem[1]} ({policy.key})")
     fleet = policy if policy.key == FLEET else policies.get(FLEET)
     for affected in policies.values() if policy is fleet else (policy,):
         if affected.key != FLEET and (
-            problem_text := _fence_problem(affected.value, pb.Policy() if fleet is None else fleet.value)
+            problem_text := _fence_problem(affected.value, pb.Policy() if fleet is None else fleet.value, group_version)
         ):
             return Contradiction("fence_required", f"{problem_text} ({affected.key})")
     return None
 
 
-def _problem(policy: pb.Policy) -> tuple[str, str] | None:
+def _problem(policy: pb.Policy, group_version: int) -> tuple[str, str] | None:
     """Return the field that contradicts another one of the same policy, and why."""
     has_bound, has_observers = policy.HasField("max_lost_transactions"), policy.HasField("min_observers")
     if not values_of(policy):
@@ -183,11 +185,11 @@ def _problem(policy: pb.Policy) -> tuple[str, str] | None:
         return "max_lost_transactions", "belongs to the loss rule `bounded`, which requires it"
     if bool(policy.without_observers) != has_observers:
         return "without_observers", "must be set together with `min_observers`"
-    problem = _fence_problem(policy, policy)
+    problem = _fence_problem(policy, policy, group_version)
     return ("fence_required", problem) if problem else None
 
 
-def _fence_problem(policy: pb.Policy, wider: pb.Policy) -> str:
+def _fence_problem(policy: pb.Policy, wider: pb.Policy, group_version: int) -> str:
     """Return why loss rule and fencing exclude each other where a policy leaves either to a wider one."""
     loss_rule = policy.loss_rule or wider.loss_rule
     decides = policy if policy.HasField("fence_required") else wider
@@ -195,7 +197,10 @@ def _fence_problem(policy: pb.Policy, wider: pb.Policy) -> str:
         return ""
     if loss_rule == pb.Policy.LOSS_RULE_LOSSLESS and not decides.fence_required:
         return "a primary that is not fenced may acknowledge transactions that `lossless` promises to keep"
-    if loss_rule == pb.Policy.LOSS_RULE_AVAILABILITY_FIRST and decides.fence_required:
+    # Since this loss rule is no longer the default, it must be possible to name it beside a fence. Earlier entries of
+    # the log keep their outcome.
+    is_exclusive = group_version < GroupVersion.V0_4
+    if is_exclusive and loss_rule == pb.Policy.LOSS_RULE_AVAILABILITY_FIRST and decides.fence_required:
         return "a primary that cannot be fenced would block the failover that `availability_first` asks for"
     return ""
 
@@ -203,11 +208,10 @@ def _fence_problem(policy: pb.Policy, wider: pb.Policy) -> str:
 RULES: Final[Mapping[str, Rule]] = {
     "downtime": _too_long,
     "cluster_name": _alias_taken,
-    "policy": _contradiction,
     "server_key": _other_key_pinned,
     "join_token": _token_spent,
 }
-"""Rules by kind; most kinds need none."""
+"""Rules by kind, besides `_contradiction` for policies; most kinds need none."""
 
 
 MAX_ITEMS: Final = 100_000
@@ -233,7 +237,10 @@ class Registry:
         trust_revision: Like `revision`, for the `TRUST_KINDS`.
     """
 
-    def __init__(self, rows: Mapping[str, Iterable[Any]]) -> None:
+    def __init__(
+        self, rows: Mapping[str, Iterable[Any]], group_version: Callable[[], int] = lambda: FIRST_GROUP_VERSION
+    ) -> None:
+        self._group_version = group_version
         self._items: dict[str, dict[str, Item]] = defaultdict(dict)
         self._ends: list[tuple[int, str, str]] = []
         for row in rows.get(ITEMS, ()):
@@ -256,7 +263,13 @@ class Registry:
     def policy_of(self, cluster_id: str, pending: Item | None = None) -> Policy:
         """Return the effective policy of a cluster (empty: the fleet), as if a `pending` policy were stored."""
         items = filter(None, (self.get(POLICY, FLEET), self.get(POLICY, cluster_key(cluster_id)), pending))
-        return effective_policy({Scope.of(item.value): item.value for item in items}, DEFAULT_POLICY, cluster_id)
+        state = self.get("durability_state", cluster_id)
+        registry = shared.Registry(
+            policies={Scope.of(item.value): item.value for item in items},
+            durability={} if state is None else {cluster_id: state.value},
+            group_version=self._group_version(),
+        )
+        return effective_policy(registry, cluster_id)
 
     def cluster_named(self, alias: str) -> str | None:
         """Return the id of the cluster that has exactly this alias."""
@@ -334,13 +347,17 @@ class Registry:
         if isinstance(item, DomainError):
             return item
         # A stored value does not keep an operator from lowering the durability in an emergency.
-        if sets_degrade_after and not (item.value.instance or self.policy_of(item.value.cluster_id, item).is_strict):
+        is_checked = sets_degrade_after and not item.value.instance
+        if is_checked and not self.policy_of(item.value.cluster_id, item).as_intended().is_strict:
             return Contradiction("degrade_after", "needs a strict durability: also set the durability `strict`")
         return self._refusal(item) or item
 
     def _refusal(self, item: Item) -> DomainError | None:
         rule, others = RULES.get(item.kind), self._items[item.kind]
-        refusal = None if rule is None else rule(item, others)
+        if item.kind == POLICY:
+            refusal = _contradiction(item, others, self._group_version())
+        else:
+            refusal = None if rule is None else rule(item, others)
         if refusal is None and item.key not in others and len(others) >= MAX_ITEMS:
             return RegistryFull(item.kind, MAX_ITEMS)
         return refusal

@@ -52,7 +52,7 @@ from services.discovery.core.topology.endpoints import Endpoints, is_overtaken
 from services.discovery.core.topology.feed import DeltaMerger
 from services.discovery.core.topology.naming import DnsCache, LookupResult, Naming, is_resolved_elsewhere
 from services.shared.registry.items import FLEET, Registry, scopes_of
-from services.shared.registry.policy import DEFAULT_POLICY, effective_policy
+from services.shared.registry.policy import effective_policy
 from services.shared.topology.instance import Instance, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey, is_address
 from services.shared.topology.process import has_restarted
@@ -312,9 +312,7 @@ class Topology:
 
     def get_ignored_tables(self, cluster_id: str, key: InstanceKey) -> tuple[str, ...]:
         """Return the patterns of the tables in which, according to its policy, a replica differs on purpose."""
-        return effective_policy(
-            self._annotations.registry.policies, DEFAULT_POLICY, cluster_id, key
-        ).verify_ignore_tables
+        return effective_policy(self._annotations.registry, cluster_id, key).verify_ignore_tables
 
     def record_shortfalls(self, shortfalls: Mapping[InstanceKey, tuple[Shortfall, ...]], now: datetime) -> Delta:
         """Record the mismatches in accounts, settings and schema that were found for known instances."""

@@ -24,7 +24,7 @@ from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.safety.durability import RECOMMENDED_DEGRADE_AFTER, get_enforced_durability
+from services.recovery.core.safety.durability import get_enforced_durability
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -39,7 +39,7 @@ from services.shared.group_version import GroupVersion
 from services.shared.mysql.extra_transactions import Same
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.registry.items import Scope
-from services.shared.registry.policy import Durability, Mode
+from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, Mode
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -82,10 +82,10 @@ def advise_degradation(inputs: DecisionInput) -> Advice:
         return NO_ADVICE
     if not (cluster.policy.is_strict and get_enforced_durability(inputs.situation(primary.key))):
         return NO_ADVICE
-    if (delay := cluster.policy.degrade_after) and delay <= RECOMMENDED_DEGRADE_AFTER:
+    if (delay := cluster.policy.degrade_after) and delay <= DEFAULT_DEGRADE_AFTER:
         gate = advise_opening_gate(inputs, RecoveryKind.DEGRADE, primary.key)
         return gate or Advice.of(WaitUntil("primacy falls back to asynchronous replication"))
-    request = build_policy_request(inputs, degrade_after=RECOMMENDED_DEGRADE_AFTER)
+    request = build_policy_request(inputs, degrade_after=DEFAULT_DEGRADE_AFTER)
     effect = "lets commits continue while no replica is in sync"
     return Advice.of(request.that(effect, gives_up="the guarantee that a replica has them", cost=Cost.PROTECTION))
 
@@ -103,6 +103,8 @@ def get_current_durability(inputs: DecisionInput) -> Durability:
 
 def build_policy_restore_steps(inputs: DecisionInput, *fields: str) -> tuple[AdviceStep, ...]:
     """Return the steps that restore policy fields after an option has lowered them."""
+    if inputs.cluster.policy.has_default_durability and "durability" in fields:  # An explicit `strict` has no delay.
+        fields += ("degrade_after",)
     current_values = {field: getattr(inputs.cluster.policy, field) for field in fields}
     if "durability" in current_values:
         current_values["durability"] = get_current_durability(inputs)

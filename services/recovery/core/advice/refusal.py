@@ -157,6 +157,8 @@ def advise_refused_dry_run(situation: Situation, plan: Plan) -> Advice:
         return by_hand("start or add a replica that is not part of a standby cluster")
     if not _why_loss_refused(plan):
         return _advise_no_candidate(situation.failed)
+    if situation.policy.awaits_default:
+        return Advice.of(WaitUntil("the cluster is protected"))
     if situation.cluster.is_degraded:
         return by_hand("bring a replica back into service, and let it catch up")
     if advice := _advise_drifted_candidates(situation.cluster, plan):
@@ -235,11 +237,21 @@ def _advise_refused_loss(inputs: DecisionInput, action: Action) -> Advice:
     return start | replicas | forced
 
 
-def _build_loss_acceptance_steps(
-    inputs: DecisionInput, failed: InstanceKey, *promotion: AdviceStep
-) -> list[AdviceStep]:
-    """Return the steps that relax the policy for one promotion and restore it; none if it already allows any loss."""
-    policy, values = inputs.cluster.policy, dict[str, object]()
+def _build_loss_acceptance_steps(inputs: DecisionInput, failed: InstanceKey, *promotion: Request) -> list[AdviceStep]:
+    """Return the steps that relax the policy for one promotion and restore it; none if it already allows any loss.
+
+    The default durability is not relaxed, because no command could restore it. The promotion accepts the loss instead.
+    """
+    policy, values, since = inputs.cluster.policy, dict[str, object](), inputs.cluster.degrade_time
+    loss = (
+        f"the writes since {moment(since)}, and any others that no replica has"
+        if since
+        else "the writes that no replica has"
+    )
+    if policy.has_default_durability:
+        request = promotion[0] if promotion else advised.failover(failed).that("promotes a replica")
+        gives_up = ", and ".join(filter(None, (loss, request.gives_up)))
+        return [advised.accepting_loss(request).that(request.effect, gives_up=gives_up)]
     if policy.is_strict:
         values["durability"] = Durability.ASYNC
     if policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
@@ -249,12 +261,6 @@ def _build_loss_acceptance_steps(
     if not values:
         return []
     check = [fence_by_hand(failed)] if "fence_required" in values else []
-    since = inputs.cluster.degrade_time
-    loss = (
-        f"the writes since {moment(since)}, and any others that no replica has"
-        if since
-        else "the writes that no replica has"
-    )
     lowering = dry_runs.build_policy_request(inputs, **values).that(gives_up=loss)
     if policy.is_strict and not check:  # Strict implies its loss rule, which must not be stored separately.
         values.pop("loss_rule", None)
@@ -319,7 +325,7 @@ def _advise_standby_promotion(inputs: DecisionInput, failed: InstanceKey, succes
     # `--accept-loss` neither waives a fence, nor lets commits complete without a replica. The policy decides those.
     needs_policy = inputs.cluster.policy.fence_required or _would_commits_wait(inputs, failed, successor.key)
     if not needs_policy and inputs.dry_run(kind, failed, successor.key, accept_loss=True).successor is not None:
-        with_loss = advised.failover_with_loss(failed, standby)
+        with_loss = advised.accepting_loss(advised.failover(failed, standby))
         return Advice.of(with_loss.that("promotes the standby", gives_up="the writes that it has not received"))
     acceptance = _build_loss_acceptance_steps(inputs, failed, request)
     return Advice.of(*acceptance) if acceptance else NO_ADVICE

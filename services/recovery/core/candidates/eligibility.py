@@ -131,6 +131,7 @@ def check_loss(loss: Loss, policy: Policy) -> RefusedCandidate | None:
     match policy.loss_rule:
         case LossRule.LOSSLESS if loss.state is not LossState.PROVEN_NONE:
             rule = "strict durability" if policy.is_strict else "the policy's loss_rule = lossless"
+            rule = "the default policy" if policy.awaits_default else rule
             return Refusal.LOSS, f"{rule} forbids a possible data loss ({loss.proof})"
         case LossRule.BOUNDED if loss.state is LossState.UNKNOWN:
             return Refusal.LOSS, f"the policy's loss_rule = bounded forbids a data loss of unknown size ({loss.proof})"

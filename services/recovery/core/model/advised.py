@@ -7,7 +7,9 @@ and the cost where these are always the same. A test runs each command, and comp
 from __future__ import annotations
 
 import enum
+import json
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
@@ -34,9 +36,10 @@ def failover(primary: InstanceKey, standby: str = "") -> Request:
     return Request.of(_RECOVERY + "StartFailover", fields, "failover", primary, *target)
 
 
-def failover_with_loss(primary: InstanceKey, standby: str) -> Request:
-    fields = {"cluster": primary, "standby": standby, "accept_loss": True}
-    return Request.of(_RECOVERY + "StartFailover", fields, "failover", primary, "--to", standby, "--accept-loss")
+def accepting_loss(failover: Request) -> Request:
+    """Return the request of a failover that may lose writes this once, whatever the policy allows."""
+    body = json.dumps(json.loads(failover.body) | {"accept_loss": True})
+    return replace(failover, body=body, command=f"{failover.command} --accept-loss")
 
 
 def failover_to(primary: InstanceKey, successor: InstanceKey) -> Request:

@@ -421,6 +421,15 @@ class ReleaseCommits(Operation, frozen=True, tag="ReleaseCommits"):
         return ("FLUSH QUERY CACHE",) if dialect.mariadb else InjectEmpty(self.gtid).sql(dialect)
 
 
+class TimeCommits(Operation, frozen=True, tag="TimeCommits"):
+    """Logs a few events that change nothing. Fails its step unless one of them waits no longer than `max_wait`."""
+
+    max_wait: timedelta
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return ReleaseCommits().sql(dialect)
+
+
 class Threads(enum.Flag):
     """The replication threads of a channel."""
 

@@ -148,8 +148,14 @@ def _may_stay_a_pair(run: Run, old_primary: Instance) -> bool:
 
     The old primary's channel may be a leftover, from an unfinished switchover or from a restored backup. If that is
     possible, the two stay a pair only if an operator has declared them co-primaries. They never stay a pair if the old
-    primary may have other rows under the same GTIDs.
+    primary may have other rows under the same GTIDs, or may still have commits that wait under strict durability:
+
+    1. db1 is cut off while its update of a row waits for an acknowledgement.
+    2. db2 is promoted, and acknowledges a later update of that row.
+    3. db1 returns. Over the kept channel, its update would overwrite the acknowledged one.
     """
+    if run.policy.is_strict and run.cluster.remembered.strict and run.situation().fenced_gtids is None:
+        return False
     may_be_stray = run.successor.key == run.situation().claimed or run.recovery.kind is RecoveryKind.DEAD_PRIMARY
     is_declared = run.successor.server_uuid == run.cluster.partner
     return (is_declared or not may_be_stray) and run.cluster.is_comparable(old_primary)

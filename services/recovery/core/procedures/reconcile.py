@@ -33,6 +33,7 @@ from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, make_step
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.safety.default_durability import is_on_trial, trial_step, with_default_on_trial
 from services.recovery.core.safety.degradation import find_replicas_nearly_in_sync, is_still_degraded, why_interrupted
 from services.recovery.core.safety.durability import (
     applier_waits_forever,
@@ -102,7 +103,7 @@ def reconcile_settings(run: Run) -> Procedure[None]:
             yield from _undo_interrupted_steps(run, run.recovery.steps[result.number - 1 : result.number])
         plan = plan_reconcile(run.situation())
 
-    for server, options in _list_required_options(situation := run.situation()):
+    for server, options in _list_required_options(situation := with_default_on_trial(run.situation())):
         if get_writable_option_file(situation.cluster, server) is None and find_unsaved_options(server, options):
             outcome = "needs these lines in its option file, unless it has them"
             skipped = make_step(server, StepKind.CONFIGURE, state=StepState.SKIPPED, outcome=outcome)
@@ -124,6 +125,7 @@ def _undo_interrupted_steps(run: Run, interrupted_steps: Iterable[Step]) -> Proc
 
 def plan_reconcile(situation: Situation) -> Plan:
     """Plan the steps that are possible now. Each of them may make further steps possible."""
+    situation = with_default_on_trial(situation)
     primary = situation.primary
     if not situation.cluster.is_serving(primary):
         return refuse_plan(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} is not a writable primary")
@@ -178,6 +180,8 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
     3. The end of a degradation, and the release of the commits that waited while a replica reconnected.
     4. The settings for the next start: persisted variables, or the agent's option file.
 
+    The default durability begins with the second item and its trial. The others follow only if that has passed.
+
     A surplus replica may acknowledge now, and should not. It keeps acknowledging while too few others do, unless the
     primary does not wait, or must wait in any case.
     """
@@ -199,7 +203,7 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
     if (
         primary.semi_sync.source_enabled is not None
         and (has_enough or must_wait or has_non_strict_wait)
-        and not stays_released
+        and not (stays_released or is_on_trial(situation))
     ):
         yield _primary_wait_step(primary, primary_goal)
     if durability not in (None, Durability.ASYNC):
@@ -208,6 +212,10 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
     for server, goal in sorted(replicas, key=lambda entry: entry[0].key in surplus_keys):
         if server.key not in surplus_keys or has_enough or must_wait or not primary.semi_sync.source_enabled:
             yield _replica_semi_sync_step(server, goal)
+    if is_on_trial(situation):
+        if has_enough and primary.semi_sync.source_enabled is not None:
+            yield trial_step(primary)
+        return
     if durability is not None:
         yield from (timers_step(server, situation.policy) for server, _ in replicas)
     if is_degraded:
@@ -336,7 +344,7 @@ def _list_required_options(situation: Situation) -> Iterator[tuple[Instance, Map
 
     An asynchronous cluster promises nothing about its writes, so only its semi-sync settings are required.
     """
-    if (durability := get_enforced_durability(situation)) is not None:
+    if (durability := get_enforced_durability(situation)) is not None and not is_on_trial(situation):
         options_of = build_options_for_every_role if durability is Durability.ASYNC else build_required_options
         for server, _ in _list_goals(situation):
             if not dialect_of(server).persists_variables:

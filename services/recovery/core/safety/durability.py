@@ -36,7 +36,7 @@ from services.shared.registry.durability import (
     never_falls_back,
     why_not_in_force,
 )
-from services.shared.registry.policy import Durability, LossRule
+from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, LossRule, stored_policy
 from services.shared.topology.channel import ReplicationChannel, ThreadState, UpstreamState
 from services.shared.topology.convert import channel_from_proto, channel_to_proto, key_from_proto
 from services.shared.topology.instance import Instance
@@ -49,9 +49,8 @@ from services.shared.topology.value import altered
 
 FOREVER: Final = timedelta(days=3650)
 STOCK_TIMEOUT: Final = timedelta(seconds=10)
-RECOMMENDED_DEGRADE_AFTER: Final = timedelta(seconds=5)
 _RECOMMENDATION: Final = (
-    f"with a strict durability and `--degrade-after {RECOMMENDED_DEGRADE_AFTER.seconds}s`, a failover loses nothing and"
+    f"with a strict durability and `--degrade-after {DEFAULT_DEGRADE_AFTER.seconds}s`, a failover loses nothing and"
     " commits continue without a replica, but such writes have only one copy"
 )
 
@@ -72,7 +71,11 @@ def why_unsupported(situation: Situation) -> str:
         return f"{primary.key} belongs to a Galera cluster or a replication group, which confirms commits itself"
     if policy.durability is None or situation.cluster.remembered.strict:
         return ""
-    if primary.co_primary and not situation.steps_on(primary, StepKind.DEMOTE):  # A switchover gives it a channel.
+    is_like_a_pair = policy.is_strict and any(
+        replica.key in primary.sources and replica.read_only for replica in situation.direct_replicas
+    )
+    # A switchover gives the primary a channel.
+    if primary.co_primary and not (is_like_a_pair or situation.steps_on(primary, StepKind.DEMOTE)):
         return f"{primary.key} is a co-primary: make the other one an ordinary replica"
     if policy.is_strict and len(situation.servers) == 1:
         return f"{primary.key} has no replica: add one"
@@ -375,8 +378,12 @@ def build_state_before_step(cluster: Cluster, step: Step) -> DurabilityState | N
     enables_strict = any(switch.source and switch.timeout == FOREVER for switch in switches)
     is_on_primary = step.instance is not None and cluster.role_of(step.instance) is Role.PRIMARY
     disables_wait = is_on_primary and any(switch.source is False for switch in switches)
-    if enables_strict and cluster.policy.is_strict and not state.strict:
+    if enables_strict and cluster.policy.as_intended().is_strict and not state.strict:
         state.cluster_id, state.strict, state.primary = cluster.cluster_id, True, ""
+        if cluster.policy.awaits_default:
+            has_waited = any(server.writable and server.semi_sync.source_enabled for server in cluster.servers)
+            replaced = Durability.SEMI_SYNC if has_waited else Durability.ASYNC
+            state.replaced_durability = stored_policy(durability=replaced).durability
     elif not (disables_wait and cluster.policy.durability is None and state.wait_count):
         return None
     state.ClearField("read_time")
@@ -422,6 +429,8 @@ def build_durability_state(situation: Situation, read_time: datetime, record_ver
         state.timeout.FromTimedelta(min(semi_sync.timeout or STOCK_TIMEOUT, FOREVER))
         state.wait_point = semi_sync.wait_point
     state.cluster_id, state.strict = situation.cluster_id, bool(durability and durability.is_strict)
+    if not (state.strict and situation.policy.has_default_durability):
+        state.ClearField("replaced_durability")
     state.primary = str(primary.key)
     del state.acknowledgers[:]
     state.acknowledgers.extend(sorted(map(str, acknowledger_keys - {primary.key})))

@@ -71,6 +71,7 @@ class MysqlSession(SqlSession):
     has_read_all = queries.has_read_all
     clients = queries.clients
     application_activity = queries.application_activity
+    count_commit_waits = queries.count_commit_waits
     has_waiting_commits = queries.has_waiting_commits
     wait_cause = queries.wait_cause
     uncommitted = queries.uncommitted

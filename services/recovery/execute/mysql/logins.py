@@ -195,7 +195,10 @@ class LoginChecks:
             starts = [state.writable_starts.get(server.key) == server.process for server in logins.servers]
             upstreams = [self._password_checks(server) for server in logins.servers]
             policies = [self._node.policies.policy(cluster_id, server.key) for server in logins.servers]
-            rules = [(policy.is_strict, policy.rebuild_by_hook, policy.move_events) for policy in policies]
+            rules = [
+                (policy.is_strict, policy.awaits_default, policy.rebuild_by_hook, policy.move_events)
+                for policy in policies
+            ]
             basis = accounts, passwords, upstreams, rules, starts
             if logins.basis != basis:
                 logins.basis, logins.valid_until_s = basis, 0.0
@@ -322,8 +325,10 @@ class LoginChecks:
                 rows, (login,) = session.query("SHOW GRANTS", "SELECT CURRENT_USER() AS account", within=_TIMEOUT)
                 account = str(login["account"])
                 grants = [str(grant) for row in rows for grant in row.values()]
-                tasks = (*_TASKS, Task.PERSIST) if policy.is_strict else _TASKS  # Else MySQL would start writable.
-                if policy.is_strict and not may_install_plugins(grants) and _lacks_semi_sync(session, server):
+                # The default durability leaves single servers and groups alone, which need no further privilege.
+                is_strict = policy.is_strict or (policy.awaits_default and bool(server.sources))
+                tasks = (*_TASKS, Task.PERSIST) if is_strict else _TASKS  # Else MySQL would start writable.
+                if is_strict and not may_install_plugins(grants) and _lacks_semi_sync(session, server):
                     tasks += (Task.INSTALL_PLUGINS,)
                 if missing := missing_privileges(grants, tasks, session.dialect):
                     return report_missing_privileges(server.key, missing, grant_statements(missing, account))

@@ -38,6 +38,7 @@ from services.recovery.execute.session import (
     Applier,
     Client,
     CloneHistory,
+    CommitWaits,
     OpenWrite,
 )
 from services.recovery.health.accounts import build_replication_users_query
@@ -1021,6 +1022,13 @@ def application_activity(session: SqlSession) -> list[ApplicationSession]:
         for row in rows
         if (client := _client(row)).is_application and client.user != session.credentials.reader_user
     ]
+
+
+def count_commit_waits(session: SqlSession) -> CommitWaits:
+    status = {_new_word(row): str(row["Value"]) for row in session.query(_STATUS)[0]}
+    names = "yes_tx", "no_tx", "tx_waits", "tx_wait_time"
+    acknowledged, unacknowledged, waits, wait_us = (_number(status, f"source_{name}") or 0 for name in names)
+    return CommitWaits(acknowledged, unacknowledged, waits, timedelta(microseconds=wait_us))
 
 
 def has_waiting_commits(session: SqlSession) -> bool:

@@ -44,22 +44,16 @@ def step_of(
     return advise_next_step(health, Situation(cluster, P, NOW), installation).recommended.text
 
 
-def test_steps_lead_from_the_durability_to_three_nodes_and_a_router() -> None:
+def test_steps_lead_to_three_nodes_and_a_router() -> None:
     first = Installation(1, is_routed=False)
-    assert "--durability strict --reason" in step_of(installation=first)
-    assert "--durability strict --degrade-after 5s" in step_of(primary(), running("a"))
     assert "add primacy nodes" in step_of(installation=first, policy=STRICT)
     assert "--router" in step_of(installation=UNROUTED, policy=STRICT)
     assert step_of(policy=STRICT) == ""
 
 
-def test_mysql_without_gtids_enables_them_first() -> None:
-    assert "enable-gtid" in step_of(primary(gtid_mode="OFF"), replica("a"))
-
-
 def test_mariadb_gets_agents_first_and_a_roll_only_for_a_value_that_it_lacks() -> None:
     source, other = mariadb_primary(), mariadb_replica("a")
-    assert "--agent" in step_of(source, other)
+    assert "--agent" in step_of(source, other, policy=replace(STRICT, has_default_durability=True))
 
     files = {P: OptionFile({"binlog_format": "ROW", "read_only": "ON"})}
     assert "primacy roll" in step_of(replace(source, binlog_format="MIXED"), other, policy=STRICT, option_files=files)

@@ -9,7 +9,7 @@ import pytest
 from primacy.consensus.v1 import registry_pb2
 
 from lab.nodes.registry_items import policy_item, written
-from services.shared.registry.items import FLEET, Scope
+from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.policy import (
     FIELDS,
     Durability,
@@ -37,7 +37,7 @@ def policies(*stored: registry_pb2.Policy) -> dict[Scope, registry_pb2.Policy]:
 
 
 def test_default_is_to_act_with_availability_first_and_an_hour_between_promotions() -> None:
-    policy = effective_policy({}, Policy(), "c1", DB1)
+    policy = effective_policy(Registry(), "c1", DB1)
     assert (policy.mode, policy.loss_rule) == (Mode.ACT, LossRule.AVAILABILITY_FIRST)
     assert (policy.fence_required, policy.block_period) == (False, timedelta(hours=1))
     assert policy.scope_of("mode") is None
@@ -45,7 +45,7 @@ def test_default_is_to_act_with_availability_first_and_an_hour_between_promotion
 
 
 def test_narrower_policy_says_what_differs_and_the_wider_one_holds_where_it_is_silent() -> None:
-    policy = effective_policy(policies(WHOLE, policy_item(C1, Mode.ACT, by=ADA)), Policy(), "c1")
+    policy = effective_policy(Registry(policies=policies(WHOLE, policy_item(C1, Mode.ACT, by=ADA))), "c1")
     assert (policy.mode, policy.scope_of("mode")) == (Mode.ACT, C1)
     assert policy.source_of("mode") == "the policy of cluster c1, set by ada (careful)"
     assert (policy.loss_rule, policy.max_lost_transactions, policy.scope_of("loss_rule")) == (
@@ -57,14 +57,14 @@ def test_narrower_policy_says_what_differs_and_the_wider_one_holds_where_it_is_s
 
 
 def test_loss_rule_of_a_cluster_leaves_no_bound_of_the_fleet() -> None:
-    policy = effective_policy(policies(WHOLE, policy_item(C1, loss_rule=LossRule.LOSSLESS)), Policy(), "c1")
+    policy = effective_policy(Registry(policies=policies(WHOLE, policy_item(C1, loss_rule=LossRule.LOSSLESS))), "c1")
     assert (policy.loss_rule, policy.max_lost_transactions) == (LossRule.LOSSLESS, None)
 
 
 def test_mode_of_an_instance_is_its_own() -> None:
     stored = policies(WHOLE, policy_item(C1, Mode.ACT), policy_item(Scope(instance=DB1), Mode.OBSERVE))
-    assert effective_policy(stored, Policy(), "c1", DB1).mode is Mode.OBSERVE
-    assert effective_policy(stored, Policy(), "c1").mode is Mode.ACT
+    assert effective_policy(Registry(policies=stored), "c1", DB1).mode is Mode.OBSERVE
+    assert effective_policy(Registry(policies=stored), "c1").mode is Mode.ACT
 
 
 @pytest.mark.parametrize(
@@ -78,14 +78,14 @@ def test_mode_of_an_instance_is_its_own() -> None:
 )
 def test_no_policy_goes_beyond_what_the_node_was_started_with(limit: Mode, mode: Any, holds: Mode) -> None:
     stored = policies(policy_item(FLEET, mode))
-    assert effective_policy(stored, Policy(mode=limit), "c1", DB1).mode is holds
+    assert effective_policy(Registry(policies=stored), "c1", DB1, defaults=Policy(mode=limit)).mode is holds
 
 
 def test_bound_goes_with_the_loss_rule_of_whoever_says_it() -> None:
     started = Policy(loss_rule=LossRule.BOUNDED, max_lost_transactions=9)
-    assert effective_policy({}, started, "c1").max_lost_transactions == 9
+    assert effective_policy(Registry(), "c1", defaults=started).max_lost_transactions == 9
     lossless = policies(policy_item(FLEET, loss_rule=LossRule.LOSSLESS))
-    assert effective_policy(lossless, started, "c1").max_lost_transactions is None
+    assert effective_policy(Registry(policies=lossless), "c1", defaults=started).max_lost_transactions is None
 
 
 def test_false_and_zero_override_a_wider_scope() -> None:
@@ -94,7 +94,7 @@ def test_false_and_zero_override_a_wider_scope() -> None:
         policy_item(C1, prevent_cross_region=False, replica_wait=timedelta()),
     )
     expected = Policy(promotion_ignore_hosts=("^backup",), replica_wait=timedelta())
-    assert effective_policy(stored, Policy(), "c1") == expected
+    assert effective_policy(Registry(policies=stored), "c1") == expected
 
 
 def test_every_field_can_be_set_to_its_default() -> None:
@@ -104,7 +104,7 @@ def test_every_field_can_be_set_to_its_default() -> None:
 
 def test_mode_of_a_later_version_is_inherited() -> None:
     later = registry_pb2.Policy(cluster_id="c1", mode=registry_pb2.Policy.Mode.ValueType(99))
-    assert effective_policy(policies(WHOLE, later), Policy(), "c1").mode is Mode.ADVISE
+    assert effective_policy(Registry(policies=policies(WHOLE, later)), "c1").mode is Mode.ADVISE
 
 
 @pytest.mark.parametrize(
@@ -125,14 +125,14 @@ def test_invalid_value_is_named(name: str, value: object) -> None:
 
 def test_repair_of_intermediates_ends_at_a_narrower_mode_and_at_the_mode_of_the_node() -> None:
     stored = policies(policy_item(FLEET, Mode.ADVISE, repair_intermediates=True), policy_item(C1, Mode.ADVISE))
-    assert effective_policy(stored, Policy(), "c2").repair_intermediates
-    assert not effective_policy(stored, Policy(), "c1").repair_intermediates
-    assert not effective_policy(stored, Policy(mode=Mode.ADVISE), "c2").repair_intermediates
+    assert effective_policy(Registry(policies=stored), "c2").repair_intermediates
+    assert not effective_policy(Registry(policies=stored), "c1").repair_intermediates
+    assert not effective_policy(Registry(policies=stored), "c2", defaults=Policy(mode=Mode.ADVISE)).repair_intermediates
 
 
 @pytest.mark.parametrize(("durability", "seconds"), [(Durability.STRICT, 1), (Durability.SEMI_SYNC, 2)])
 def test_timeout_of_one_second_ends_with_the_strict_durability(durability: Durability, seconds: int) -> None:
     stored = stored_policy(durability=durability, failure_timeout=timedelta(seconds=1))
     stored.cluster_id = "c1"
-    policy = effective_policy(policies(stored), Policy(), "c1")
+    policy = effective_policy(Registry(policies=policies(stored)), "c1")
     assert (policy.failure_timeout.seconds, policy.longest_failure_timeout.seconds) == (seconds, 2)

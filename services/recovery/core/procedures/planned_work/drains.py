@@ -41,7 +41,6 @@ from services.recovery.core.procedures.planned_work.upgrades import list_login_w
 from services.recovery.core.procedures.switchover import plan_switchover
 from services.recovery.core.safety.degradation import find_replicas_in_service
 from services.recovery.core.safety.durability import (
-    RECOMMENDED_DEGRADE_AFTER,
     STOCK_TIMEOUT,
     choose_semi_sync,
     drain_suspends_stored_wait,
@@ -57,7 +56,7 @@ from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.items import Scope
-from services.shared.registry.policy import Durability, value_text
+from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, value_text
 from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -298,7 +297,7 @@ def _advise_committing_alone(context: JobContext) -> str:
     policy, cluster_id = context.situation.policy, context.record.cluster_id
     values = {} if policy.is_strict else {"durability": Durability.STRICT}
     name = context.discovered.scope_argument(cluster_id)
-    request = advised.set_policy(Scope(cluster_id), name, **values, degrade_after=RECOMMENDED_DEGRADE_AFTER)
+    request = advised.set_policy(Scope(cluster_id), name, **values, degrade_after=DEFAULT_DEGRADE_AFTER)
     return f"let commits continue without one: {request.text}"
 
 

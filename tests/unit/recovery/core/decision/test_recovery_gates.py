@@ -42,8 +42,8 @@ FINDING: Final = Finding(
 LEADS: Final = ConsensusLeader("node1", "n1:14053", local=True)
 FOLLOWS: Final = ConsensusLeader("node2", "n2:14053")
 HOUR: Final = timedelta(hours=1)
-POLICY: Final = effective_policy({}, Policy(), CLUSTER)
-OBSERVE: Final = effective_policy({}, Policy(Mode.OBSERVE), CLUSTER)
+POLICY: Final = effective_policy(Registry(), CLUSTER)
+OBSERVE: Final = effective_policy(Registry(), CLUSTER, defaults=Policy(Mode.OBSERVE))
 
 
 def record(
@@ -74,7 +74,7 @@ def test_nothing_blocks_a_dead_primary_for_the_leader() -> None:
 def test_a_policy_that_acts_without_observers_lets_pass_and_what_was_seen_is_told() -> None:
     act = policy_item(FLEET, min_observers=2, without_observers=WithoutObservers.ACT)
     finding = replace(FINDING, observation=ALONE)
-    facts = seen(policy=effective_policy({FLEET: act}, Policy(), CLUSTER))
+    facts = seen(policy=effective_policy(Registry(policies={FLEET: act}), CLUSTER))
     assert find_first_blocker(finding, facts) is None
     told = {gate.name: gate.description for gate in list_passed_gates(finding, facts)}
     assert told["observers"] == "seen by node1 agrees, node2 differs, node3 silent"
@@ -103,7 +103,7 @@ SEES, ELSE, QUIET = (
 ALONE: Final = Observation((SEES, ELSE, QUIET))
 EARLY: Final = Observation((SEES, QUIET, QUIET), waiting=True)
 TWO: Final = effective_policy(
-    {FLEET: policy_item(FLEET, min_observers=2, without_observers=WithoutObservers.WAIT)}, Policy(), CLUSTER
+    Registry(policies={FLEET: policy_item(FLEET, min_observers=2, without_observers=WithoutObservers.WAIT)}), CLUSTER
 )
 BACKED_OFF: Final = MemberRecord("u", P, Role.PRIMARY, 0, 1, NOW + timedelta(seconds=5), "", RecoveryKind.DEAD_PRIMARY)
 BLOCKED = [
@@ -227,9 +227,7 @@ def test_what_people_agreed_on_says_until_when_by_whom_and_what_lifts_it(
 def test_policy_says_until_when_by_whom_and_what_lifts_it() -> None:
     policy = policy_item(Scope(CLUSTER), Mode.ADVISE, expire_time=IN_AN_HOUR, by=ADA)
     registry = Registry(policies={Scope(CLUSTER): policy})
-    blocked = find_first_blocker(
-        FINDING, seen(registry=registry, policy=effective_policy(registry.policies, Policy(), CLUSTER, P))
-    )
+    blocked = find_first_blocker(FINDING, seen(registry=registry, policy=effective_policy(registry, CLUSTER, P)))
     assert blocked is not None
     assert (blocked.blocker, blocked.until_time, blocked.by) == (BlockerKind.POLICY, IN_AN_HOUR, "ada")
     assert "`advise`, in which primacy changes no server; it comes from the policy of cluster" in blocked.reason

@@ -17,7 +17,7 @@ from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, F
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
 from services.shared.registry.items import Registry
-from services.shared.registry.policy import Policy, effective_policy
+from services.shared.registry.policy import effective_policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -101,7 +101,7 @@ def restarted(ago: timedelta, *, number: int = 1, failed: Any = P, replicas: tup
 
 
 def ask(finding: Finding, *records: JournalRecord, registry: Registry | None = None) -> BlockerKind | None:
-    policy = effective_policy({}, Policy(), CLUSTER)
+    policy = effective_policy(Registry(), CLUSTER)
     leads = ConsensusLeader("node1", "n1:14053", local=True)
     seen = GateContext(cluster_of(), leads, True, policy, records, NOW, registry=registry or Registry())
     blocked = find_first_blocker(finding, seen)

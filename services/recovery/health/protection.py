@@ -1,0 +1,81 @@
+"""Reports a cluster that does not have the default durability yet, with the cause and its remedy. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+
+from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model import advised
+from services.recovery.core.model.operations import InstallSemiSync, TimeCommits
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind, StepState
+from services.recovery.core.safety.default_durability import Obstacle, find_obstacle, needs_no_protection
+from services.recovery.health.readiness import PRIVILEGES_MISSING
+from services.recovery.health.verdict import add_transition_time, build_problem, combine_problems, list_causes
+from services.shared.advice.advice import Advice, Cost, WaitUntil, by_hand
+from services.shared.advice.convert import advice_from_proto
+from services.shared.registry.items import Scope
+from services.shared.registry.policy import Durability, Mode
+
+NOT_PROTECTED: Final = "not-protected"
+_UNDER_WAY: Final = Obstacle("primacy has not enabled semi-sync yet", Advice.of(WaitUntil("primacy has tried it")))
+
+
+def add_missing_protection(
+    durable: Condition,
+    situation: Situation,
+    history: Sequence[Recovery],
+    refusals: Iterable[Condition],
+    earlier: Sequence[Condition],
+) -> Condition:
+    """Return `Durable` with the fact that the cluster awaits the default durability, which analysis cannot see.
+
+    Args:
+        history: The recoveries of the cluster, oldest first.
+        refusals: The problems that would stop a failover.
+        earlier: The conditions of the previous assessment.
+    """
+    policy = situation.policy
+    if durable.type != Condition.TYPE_DURABLE or not policy.has_default_durability:
+        return durable
+    if needs_no_protection(situation):
+        # A cluster whose last replica was forgotten stays degraded on the record, until it gets another one.
+        is_degraded = situation.cluster.is_degraded and situation.primary.group is None
+        return combine_problems(durable.type, (), "a single server has no replica") if is_degraded else durable
+    if not policy.awaits_default:
+        return durable
+    obstacle = find_obstacle(situation) or _find_missing_grant(refusals) or _find_failed_trial(history) or _UNDER_WAY
+    name = situation.snapshot.scope_argument(situation.cluster_id)
+    asynchronous = advised.set_policy(Scope(situation.cluster_id), name, durability=Durability.ASYNC).that(
+        "allows failovers without a proof", gives_up="the last writes at each failover", cost=Cost.DATA
+    )
+    evidence = f"writes are not protected yet, because {obstacle.cause}"
+    problem = build_problem(durable.type, NOT_PROTECTED, evidence, obstacle.remedy | Advice.of(asynchronous))
+    if policy.mode is not Mode.ACT:
+        problem.accepted = f"the mode is `{policy.mode.value}`"
+    condition = combine_problems(durable.type, [problem, *list_causes([durable])], "")
+    return add_transition_time(condition, earlier, situation.now)
+
+
+def _find_missing_grant(refusals: Iterable[Condition]) -> Obstacle | None:
+    missing = (refusal for refusal in refusals if refusal.reason == PRIVILEGES_MISSING)
+    return next((Obstacle(refusal.evidence, advice_from_proto(refusal.advice)) for refusal in missing), None)
+
+
+def _find_failed_trial(history: Sequence[Recovery]) -> Obstacle | None:
+    ended = (
+        recovery for recovery in reversed(history) if recovery.kind is RecoveryKind.RECONCILE and recovery.end_time
+    )
+    steps = next((recovery.steps for recovery in ended), ())
+    step = next((step for step in steps if step.state is StepState.FAILED), None)
+    if step is None:
+        return None
+    if step.get_operations(TimeCommits):
+        return Obstacle(step.error, by_hand(f"add a replica in the site of {step.instance}"))
+    if step.get_operations(InstallSemiSync):
+        cause = f"the semi-sync plugins could not be installed on {step.instance}"
+        return Obstacle(cause, by_hand(f"add the plugins' files to the plugin_dir of {step.instance}"))
+    return Obstacle(f"semi-sync could not be set up on {step.instance} ({step.error})", by_hand("remove that cause"))
