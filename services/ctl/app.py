@@ -96,6 +96,7 @@ _ACCESS: Final = _Noun(
         "invitation": "access:invitation",
         "token": "access:token",
         "role": "access:role",
+        "accounts": "accounts:app",
         "certs": "certs:app",
         "authority": "certs:authority",
     },

@@ -18,7 +18,8 @@ from pymysql.cursors import DictCursor
 
 from services.ctl.failure import CtlError, Exit
 from services.ctl.node_files import MysqlAccount
-from services.shared.mysql.dialect import MASK, Dialect, Statement, literal
+from services.shared.mysql.account_sql import create_user_statements
+from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.errors import MysqlError, translated
 from services.shared.mysql.password_hash import is_password_of
@@ -121,16 +122,13 @@ class AdminSession:
         with contextlib.suppress(pymysql.MySQLError):
             self._connection.close()
 
-    def query(self, sql: str | Statement) -> Sequence[Row]:
-        statement = sql if isinstance(sql, Statement) else Statement(sql)
+    def query(self, sql: str) -> Sequence[Row]:
         try:
             with self._connection.cursor() as cursor:
-                cursor.execute(statement.sql())
+                cursor.execute(sql)
                 return cursor.fetchall()
         except (pymysql.MySQLError, OSError) as error:
-            failure = translated(error, str(self.endpoint), aborted=False)
-            failure.problem = statement.hidden(failure.problem)
-            raise failure from None
+            raise translated(error, str(self.endpoint), aborted=False) from None
 
     @property
     def why_not_primary(self) -> str:
@@ -163,7 +161,7 @@ def require_failover_settings(sessions: Iterable[AdminSession]) -> None:
         )
 
 
-def missing_statements(session: AdminSession, accounts: Sequence[MysqlAccount], host: str) -> list[Statement]:
+def missing_statements(session: AdminSession, accounts: Sequence[MysqlAccount], host: str) -> list[str]:
     """Return the statements that complete the accounts on a server; none if a replica has received them.
 
     An existing account never gets another password: a replica, or another group of nodes, may be using it.
@@ -192,11 +190,9 @@ def missing_statements(session: AdminSession, accounts: Sequence[MysqlAccount], 
                 rows = session.query(f"SHOW GRANTS FOR {quoted_account(name)}")
                 grants = [str(value) for row in rows for value in row.values()]
             else:
-                statements.append(
-                    Statement(f"CREATE USER {quoted_account(name)} IDENTIFIED BY {MASK}", account.password)
-                )
+                statements += create_user_statements(name, account.password)
             privileges = missing_privileges(grants, account.tasks, session.dialect)
-            statements += map(Statement, grant_statements(privileges, name))
+            statements += grant_statements(privileges, name)
     return statements
 
 

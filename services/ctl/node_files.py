@@ -26,7 +26,8 @@ from services.ctl.configuration import mistakes
 from services.ctl.encrypted_keys import SUFFIX, decrypt
 from services.ctl.failure import CtlError, Exit
 from services.ctl.program import run_program
-from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task, accounts_script
+from services.shared.mysql.account_sql import account_statements, as_script
+from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.configuration import DATA_DIR, DROP_IN_DIRECTORY, ConfigFile, merge_tables
 from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, NodeAddress
@@ -258,10 +259,13 @@ class NodeFiles:
             file = self._path(account.password_file)
             if not file.exists() or read_secret(file) != account.password:
                 replace_file(file, f"{account.password}\n".encode(), GROUP_READABLE)
-        created = [
-            (f"{account.user}@{account_host}", account.password) for account in accounts if not account.is_imported
-        ]
-        replace_file(self.accounts_file, accounts_script(*created).encode())
+        statements = (
+            statement
+            for account in accounts
+            if not account.is_imported
+            for statement in account_statements(f"{account.user}@{account_host}", account.password, account.tasks)
+        )
+        replace_file(self.accounts_file, as_script(statements).encode())
         self._write_pending(config)
         if config["consensus"].get("shared_backend"):
             self._run_consensus("the shared backend was refused", "--prepare-backend", *seeds)
@@ -289,7 +293,7 @@ class NodeFiles:
         self._write_pending(self._completed(inherited, node, self.joining_id()))
 
     def decrypt_keys(self, passphrase: str) -> list[Path]:
-        """Replace the encrypted keys of an unpacked backup with the originals, and return those."""
+        """Replace the encrypted files of an unpacked backup with the originals, and return those."""
         directories = (self.config_file.parent, self.keys.directory)
         encrypted = sorted({file for directory in directories for file in directory.rglob(f"*{SUFFIX}")})
         if not encrypted:

@@ -43,8 +43,6 @@ ALLOWED = ("services/recovery/", "services/shared/mysql/")
 OWN_DATABASE = (
     "services/consensus/store/backend_mysql.py"  # Ends its own lost session of its own store; no managed server.
 )
-FIRST_ACCOUNTS = "services/ctl/local_servers.py"
-"""`primacy init` creates the accounts as the operator, before there is a recovery service that could log in."""
 
 # What people are told to run; it is pure.
 ADVICE = ("services/analysis/core/checks/",)
@@ -103,7 +101,7 @@ def changing_statements() -> tuple[tuple[str, str], ...]:
 
 def test_only_recovery_and_the_shared_dialects_know_statements_that_change_a_server() -> None:
     elsewhere = [found for found in changing_statements() if not found[0].startswith((*ALLOWED, *ADVICE))]
-    exceptions = [(OWN_DATABASE, "KILL %s"), (FIRST_ACCOUNTS, "CREATE USER ")]
+    exceptions = [(OWN_DATABASE, "KILL %s")]
     assert [(where.partition(":")[0], statement) for where, statement in elsewhere] == exceptions
 
 

@@ -34,7 +34,6 @@ from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask, confirm
 from services.ctl.session import OptionGroup
 from services.ctl.systemd import ask_systemd
-from services.shared.mysql.dialect import Statement
 from services.shared.mysql.errors import AccessDenied, MysqlError
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
@@ -62,7 +61,7 @@ class AccountPlan:
 
     accounts: Sequence[MysqlAccount]
     sessions: Sequence[AdminSession] = ()
-    statements: Sequence[tuple[AdminSession, Sequence[Statement]]] = ()
+    statements: Sequence[tuple[AdminSession, Sequence[str]]] = ()
 
     def carry_out(self) -> Iterator[str]:
         """Create the accounts, and yield a sentence for each changed server; raise `CtlError`."""

@@ -171,7 +171,7 @@ def _report_refused_rejoin(name: str, primary: Instance, successor: InstanceKey)
         "rejoin-login-refused",
         f"after a failover, {primary.key} could not rejoin: "
         f"on {successor}, the account {name} allows logins only from the replicas' hosts",
-        f"on {primary.key}, with the password of {name}: `CREATE USER {account} IDENTIFIED BY 'PASSWORD'`, then"
+        f"on {primary.key}: create {account} with the hash that SHOW CREATE USER prints for {name}, then"
         f" `GRANT REPLICATION SLAVE ON *.* TO {account}`",
         primary.key,
     )

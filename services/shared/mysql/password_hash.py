@@ -1,4 +1,4 @@
-"""Compares a password with the hash of an account. Pure.
+"""Computes the hashes of passwords as the servers do, and compares a password with the hash of an account. Pure.
 
 A trial login is no substitute: accounts for replication are often limited to the hosts of the servers, and refused
 logins may lock them.
@@ -17,15 +17,23 @@ _CACHING_SHA2: Final = re.compile(rb"\$A\$(0[01][0-9A-F])\$(.{20})(.{43})", re.D
 _ALPHABET: Final = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
 
+def native_hash(password: str) -> str:
+    """Return the `authentication_string` of a password for `mysql_native_password`."""
+    return "*" + hashlib.sha1(hashlib.sha1(password.encode()).digest()).hexdigest().upper()  # noqa: S324
+
+
+def caching_sha2_hash(password: str, salt: str) -> str:
+    """Return the `authentication_string` of a password for `caching_sha2_password`; the salt has 20 characters."""
+    return f"$A$005${salt}{_sha256_crypt(password.encode(), salt.encode(), 5000).decode()}"
+
+
 @lru_cache(maxsize=4096)
 def is_password_of(password: str, authentication_string: bytes) -> bool | None:
     """Return whether a hash is that of a password; None unless it is a native or a `caching_sha2_password` hash."""
-    secret = password.encode()
     if _NATIVE.fullmatch(authentication_string):
-        digest = hashlib.sha1(hashlib.sha1(secret).digest())  # noqa: S324
-        return digest.hexdigest().upper().encode() == authentication_string[1:]
+        return native_hash(password).encode() == authentication_string
     if match := _CACHING_SHA2.fullmatch(authentication_string):
-        return _sha256_crypt(secret, match[2], 1000 * int(match[1], 16)) == match[3]
+        return _sha256_crypt(password.encode(), match[2], 1000 * int(match[1], 16)) == match[3]
     return None
 
 

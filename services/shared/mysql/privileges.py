@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from enum import Enum
 from typing import Final
 
-from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.dialect import account as quoted_account
 
 INSERT_PLUGIN: Final = "INSERT ON mysql.plugin"
@@ -50,9 +50,6 @@ INSTALLED_TASKS: Final = (*RECOVERY_TASKS, *COMMAND_TASKS, Task.RELAX_FLUSHING, 
 is replicated, and would stop a replica of another series: 8.4 refuses `SET_USER_ID` of 8.0.
 """
 
-_BY_VERSION: Final = {"%MariaDB%": Dialect.of_session("10.11.0-MariaDB"), "5.%": Dialect.of_session("5.7.44")}
-"""The servers that have other privileges than `_MYSQL`, by a pattern for `VERSION()`."""
-_MYSQL: Final = Dialect.of_session("8.0.33")
 _GLOBAL: Final = re.compile(r"^GRANT (?P<privileges>.+?) ON \*\.\* TO ", re.IGNORECASE)
 _INSERT_PLUGIN: Final = re.compile(
     r"^GRANT (.+, )?(INSERT|ALL PRIVILEGES)(, .+)? ON (\*\.\*|`mysql`\.(\*|`plugin`)) TO ", re.IGNORECASE
@@ -148,43 +145,3 @@ def grant_statements(privileges: Sequence[str], account: str) -> tuple[str, ...]
     on_all = [privilege for privilege in privileges if privilege != INSERT_PLUGIN]
     on_table = [f"GRANT {INSERT_PLUGIN} TO {quoted_account(account)}"] if INSERT_PLUGIN in privileges else []
     return (*([grant_statement(on_all, account)] if on_all else []), *on_table)
-
-
-def account_statements(account: str, password: str, tasks: Sequence[Task]) -> list[str]:
-    """Return the statements that create an account (`user@host`) for some tasks, on any supported server.
-
-    The server chooses its `GRANT` by its version. A versioned comment cannot exclude later versions.
-    """
-
-    def global_grant(dialect: Dialect) -> str:
-        return literal(grant_statements(required_privileges(tasks, dialect), account)[0])
-
-    cases = (f"WHEN VERSION() LIKE '{pattern}' THEN {global_grant(older)}" for pattern, older in _BY_VERSION.items())
-    _, *on_tables = grant_statements(required_privileges(tasks, _MYSQL), account)
-    return [
-        f"CREATE USER {quoted_account(account)} IDENTIFIED BY {literal(password)}",
-        "\n  ".join(("SET @privileges = CASE", *cases, f"ELSE {global_grant(_MYSQL)} END")),
-        "PREPARE grant_privileges FROM @privileges",
-        "EXECUTE grant_privileges",
-        *(f"/*!50700 {grant} */" for grant in on_tables),  # MariaDB skips this comment: its semi-sync is built in.
-    ]
-
-
-def accounts_script(
-    reader: tuple[str, str], recovery: tuple[str, str], replication: tuple[str, str] | None = None
-) -> str:
-    """Return the SQL that creates the accounts on MySQL 5.7 or later, or on MariaDB.
-
-    Args:
-        reader: Discovery's account as `user@host`, and its password.
-        recovery: The same for recovery.
-        replication: The same for a former primary; None = primacy creates no replication account.
-    """
-    statements = (
-        *account_statements(*reader, READER_TASKS),
-        *account_statements(*recovery, INSTALLED_TASKS),
-        *(account_statements(*replication, [Task.REPLICATE]) if replication else ()),
-    )
-    if any("\\" in statement for statement in statements):  # The script runs in an operator's session.
-        statements = ("SET SESSION sql_mode = 0", *statements)
-    return "".join(f"{statement};\n" for statement in statements)

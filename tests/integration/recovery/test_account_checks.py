@@ -13,12 +13,12 @@ from lab.eventually import eventually
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.health.accounts import ReplicationUser, build_replication_users_query
+from services.shared.mysql.account_sql import account_statements
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.privileges import (
     INSTALLED_TASKS,
     READER_TASKS,
     RECOVERY_TASKS,
-    accounts_script,
     missing_privileges,
 )
 from services.shared.topology.key import InstanceKey
@@ -87,7 +87,10 @@ async def test_one_script_creates_both_accounts_on_each_flavor(
     lab: Lab, flavor: Flavor, version: str, of_replica: str
 ) -> None:
     fleet = await lab.deploy("p -> r", flavor=flavor, version=version, version_for={"r": of_replica})
-    await fleet.primary.execute(*accounts_script(("reads@127.%", "it's"), ("changes@127.%", "it's")).split(";\n")[:-1])
+    await fleet.primary.execute(
+        *account_statements("reads@127.%", "it's", READER_TASKS),
+        *account_statements("changes@127.%", "it's", INSTALLED_TASKS),
+    )
     await fleet.caught_up()
     for server, (user, tasks) in product(fleet, (("reads", READER_TASKS), ("changes", INSTALLED_TASKS))):
         key = InstanceKey(server.host, server.port)

@@ -28,8 +28,9 @@ from lab.nodes.suite import Suite
 from lab.rebuild_hook import DatabaseHost, rebuild_hook
 from lab.replication import executed_gtids, has_received_all, is_replicating
 from lab.supervised import supervised
+from services.shared.mysql.account_sql import account_statements
 from services.shared.mysql.gtid import difference
-from services.shared.mysql.privileges import Task, accounts_script
+from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task
 from services.shared.registry.policy import Durability
 from services.shared.topology.convert import key_from_proto
 from tests.support.recovery.lab_world import insert, is_writable, rows
@@ -105,8 +106,12 @@ async def managed(
             hook = rebuild_hook(socket.create_server(("127.0.0.1", 0)), host_at)
             settings["PRIMACY_RECOVERY_HOOKS"] = await stack.enter_async_context(hook)
         else:
-            accounts = [(f"{one.user}@%", one.password) for one in (credentials.reader, credentials.management)]
-            script = accounts_script(*accounts).split(";\n")[:-1]
+            script = [
+                *account_statements(f"{credentials.reader.user}@%", credentials.reader.password, READER_TASKS),
+                *account_statements(
+                    f"{credentials.management.user}@%", credentials.management.password, INSTALLED_TASKS
+                ),
+            ]
             for server in (fleet.primary, *others):
                 await server.execute(f"DROP USER {credentials.reader.user}, {credentials.management.user}", *script)
             await fleet.primary.execute(*filter(None, [withheld]))

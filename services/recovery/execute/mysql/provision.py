@@ -18,11 +18,12 @@ from services.recovery.core.safety.startup_options import describe_needed_lines
 from services.recovery.core.servers.replicate_from import FORMAT_ORDER
 from services.recovery.execute.mysql.queries import ANY_TABLE
 from services.recovery.ports import AdminLogin, CheckVersion
+from services.shared.mysql.account_sql import account_statements
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
-from services.shared.mysql.dialect import MASK, Dialect, literal
+from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.errors import MysqlError, ServerUnreachable
 from services.shared.mysql.gtid import GTID_MODES
-from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, account_statements
+from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS
 from services.shared.mysql.read_only import parse_switch
 from services.shared.mysql.results import Row
 from services.shared.runtime.errors import DependencyUnavailable
@@ -69,10 +70,7 @@ async def provision(
     except LeaseLost as error:
         raise DependencyUnavailable("recovery", str(error)) from None
     except (MysqlError, ValueError) as error:
-        problem = str(error)
-        for password in filter(None, (recovery.current_password(), reader.current_password())):
-            problem = problem.replace(literal(password), MASK)  # A syntax error quotes its statement.
-        raise WorkRefused(f"{endpoint} could not be prepared as {login.user}: {problem}") from None
+        raise WorkRefused(f"{endpoint} could not be prepared as {login.user}: {error}") from None
     finally:
         threads.shutdown(wait=False)
 
@@ -157,9 +155,7 @@ def _accounts(primary: MysqlConnection, recovery: ConnectionSettings, reader: Co
     """Yield the statements that create both accounts, for the hosts that they have on the primary."""
     for settings, tasks in ((recovery, INSTALLED_TASKS), (reader, READER_TASKS)):
         for row in primary.query(f"SELECT Host AS host FROM mysql.user WHERE User = {literal(settings.user)}"):  # noqa: S608
-            create, *grants = account_statements(f"{settings.user}@{row['host']}", settings.current_password(), tasks)
-            yield create.replace("CREATE USER", "CREATE USER IF NOT EXISTS", 1)
-            yield from grants
+            yield from account_statements(f"{settings.user}@{row['host']}", settings.current_password(), tasks)
 
 
 def _by_name(rows: Sequence[Row]) -> dict[str, str]:
