@@ -1,4 +1,4 @@
-"""Private keys as a backup has them: encrypted with a passphrase.
+"""Private keys and other secret files as a backup has them: encrypted with a passphrase.
 
 A file is a salt, a nonce, and the content under AES-256-GCM with a key from scrypt. Encrypted PKCS #8 would be a
 standard format, but `cryptography` derives its key with 2,048 rounds of PBKDF2, which does not slow guessing down.
@@ -7,6 +7,8 @@ standard format, but `cryptography` derives its key with 2,048 rounds of PBKDF2,
 from __future__ import annotations
 
 import secrets
+from collections.abc import Callable
+from functools import lru_cache
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -24,7 +26,7 @@ _NONCE: Final = 12
 _SHORTEST_PASSPHRASE: Final = 12
 
 PassphraseOption = Annotated[
-    Path | None, typer.Option(metavar="FILE", help="File with the passphrase of the private keys.", dir_okay=False)
+    Path | None, typer.Option(metavar="FILE", help="File with the passphrase of the backup.", dir_okay=False)
 ]
 
 
@@ -44,9 +46,15 @@ def has_private_key(file: Path) -> bool:
     return file.suffix in (".key", ".p12", ".pfx") or b"PRIVATE KEY-----" in file.read_bytes()
 
 
-def encrypt(content: bytes, passphrase: str) -> bytes:
-    salt, nonce = secrets.token_bytes(_SALT), secrets.token_bytes(_NONCE)
-    return salt + nonce + _cipher(passphrase, salt).encrypt(nonce, content, None)
+def encryptor(passphrase: str) -> Callable[[bytes], bytes]:
+    """Return the function that encrypts the files of one backup. They share a salt, so the key is derived once."""
+    salt = secrets.token_bytes(_SALT)
+
+    def encrypt(content: bytes) -> bytes:
+        nonce = secrets.token_bytes(_NONCE)
+        return salt + nonce + _cipher(passphrase, salt).encrypt(nonce, content, None)
+
+    return encrypt
 
 
 def decrypt(data: bytes, passphrase: str) -> bytes:
@@ -57,6 +65,7 @@ def decrypt(data: bytes, passphrase: str) -> bytes:
         raise ValueError("the passphrase is wrong, or a key is damaged; nothing was changed") from None
 
 
+@lru_cache(maxsize=1)
 def _cipher(passphrase: str, salt: bytes) -> AESGCM:
     # The parameters that OWASP recommends: 128 MiB, and a third of a second.
     return AESGCM(Scrypt(salt, length=32, n=2**17, r=8, p=1).derive(passphrase.encode()))

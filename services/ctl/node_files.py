@@ -22,6 +22,7 @@ import tomlkit
 from cryptography import x509
 from tomlkit.exceptions import TOMLKitError
 
+from services.ctl.backup_secrets import NOTICE_FILE
 from services.ctl.configuration import mistakes
 from services.ctl.encrypted_keys import SUFFIX, decrypt
 from services.ctl.failure import CtlError, Exit
@@ -302,7 +303,13 @@ class NodeFiles:
         for file, content in zip(encrypted, contents, strict=True):
             replace_file(file.with_suffix(""), content, stat.S_IMODE(file.stat().st_mode))
             file.unlink()
+        self.config_file.with_name(NOTICE_FILE).unlink(missing_ok=True)
         return [file.with_suffix("") for file in encrypted]
+
+    def read_backup_notice(self) -> list[str]:
+        """Return the lines in which an unpacked backup says what it lacks without its passphrase."""
+        file = self.config_file.with_name(NOTICE_FILE)
+        return file.read_text(encoding="utf-8").splitlines() if file.exists() else []
 
     def create_authority(self) -> None:
         """Give a node without keys a new root, and a certificate with the names of its former one."""

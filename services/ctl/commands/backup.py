@@ -8,17 +8,21 @@ import os
 import sqlite3
 import tarfile
 import tempfile
+from collections.abc import Iterable
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Final, TypedDict
 
 import typer
 
+from services.ctl.backup_secrets import NOTICE_FILE, is_certificate, notice_text, without_secrets
 from services.ctl.commands.consensus import run_rescue
-from services.ctl.encrypted_keys import SUFFIX, PassphraseOption, encrypt, has_private_key, read_passphrase
+from services.ctl.encrypted_keys import SUFFIX, PassphraseOption, encryptor, has_private_key, read_passphrase
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import Output, command
 from services.ctl.settings import CtlSettings
 from services.ctl.text import good, line
+from services.shared.runtime.config.configuration import drop_in_files
 from services.shared.runtime.config.settings import load_settings
 from services.shared.runtime.config.values import config_path
 
@@ -27,8 +31,11 @@ _LOCAL_STORES: Final = ("discovery.db", "analysis.db")
 
 
 class Backup(TypedDict):
+    """`keys` and `other_secrets` are encrypted if `keys_included`, and otherwise left out."""
+
     file: str
     keys: list[str]
+    other_secrets: list[str]
     keys_included: bool
 
 
@@ -40,8 +47,8 @@ def backup(
 ) -> None:
     """Save the configuration, the certificates and the stores of this node, while it runs.
 
-    Run it as root on any node. The archive contains the MySQL passwords. Private keys are left out, or encrypted with
-    --passphrase-file. To restore it after all nodes were lost, unpack it, and run `primacy node restore-keys` and
+    Run it as root on any node. Passwords, private keys and secret settings are encrypted with --passphrase-file, and
+    otherwise left out. To restore it after all nodes were lost, unpack it, and run `primacy node restore-keys` and
     `primacy node force-new-group`.
     """
     passphrase = "" if passphrase_file is None else read_passphrase(passphrase_file)
@@ -51,42 +58,81 @@ def backup(
     data_dir = load_settings(CtlSettings, os.environ).data_dir.absolute()
     try:
         with tempfile.TemporaryDirectory(dir=file.parent, prefix=".primacy-") as scratch:
-            archive, keys = _write_archive(Path(scratch), config_file.absolute().parent, data_dir, passphrase)
+            archive, secrets = _write_archive(Path(scratch).absolute(), config_file.absolute(), data_dir, passphrase)
             file.touch(exist_ok=False)  # An earlier backup is never replaced.
             archive.replace(file)
-    except (OSError, sqlite3.Error) as error:
+    except (OSError, ValueError, sqlite3.Error) as error:
         raise CtlError(f"no backup was written to {file}: {error}", Exit.REFUSED) from None
     lines = [line(good("Wrote"), f" {file}. Keep it on another host, and secret.")]
-    if keys and not passphrase:
+    if secrets.others and not passphrase:
+        lines.append(line(f"It lacks these, which may be secret: {', '.join(secrets.others)}."))
+    if secrets.keys and not passphrase:
         lines.append(line("It lacks the private keys: without --passphrase-file, a restore needs new certificates."))
-    output.show(lines, {"file": str(file), "keys": list(map(str, keys)), "keys_included": bool(passphrase)})
+    output.show(
+        lines,
+        {"file": str(file), "keys": secrets.keys, "other_secrets": secrets.others, "keys_included": bool(passphrase)},
+    )
 
 
-def _add_files(archive: tarfile.TarFile, directory: Path, passphrase: str) -> list[Path]:
-    """Add a directory, with its private keys encrypted or, without a passphrase, left out; return those."""
-    keys = []
-    for path in (directory, *sorted(directory.rglob("*"))):
-        if path.is_relative_to(Path(str(archive.name)).parent):
-            continue  # The archive itself is being written below this directory.
-        is_regular = path.is_file() and not path.is_symlink()
-        if is_regular and passphrase and path.read_bytes().strip() == passphrase.strip().encode():
-            continue  # The file of the passphrase, or a copy of it.
-        if not is_regular or not has_private_key(path):
+@dataclass(slots=True)
+class _Secrets:
+    """What an archive has only in encrypted form, or lacks.
+
+    Attributes:
+        others: Further files, and settings as `FILE: KEY`.
+    """
+
+    keys: list[str] = field(default_factory=list)
+    others: list[str] = field(default_factory=list)
+
+
+def _add_files(archive: tarfile.TarFile, paths: Iterable[Path], config_file: Path, passphrase: str) -> _Secrets:
+    """Add files and directories, with their secrets encrypted or, without a passphrase, left out."""
+    secrets, configuration = _Secrets(), {config_file, *drop_in_files(config_file)}
+    encrypt = encryptor(passphrase) if passphrase else None
+
+    def add(like: Path, name: Path, content: bytes) -> None:
+        entry = archive.gettarinfo(like, str(name))
+        entry.type, entry.linkname, entry.size = tarfile.REGTYPE, "", len(content)  # It may be a hard link.
+        archive.addfile(entry, io.BytesIO(content))
+
+    for path in paths:
+        if not path.is_file() or path.is_symlink():
             archive.add(path, recursive=False)
             continue
-        keys.append(path)
-        if passphrase:
-            entry, content = archive.gettarinfo(path, f"{path}{SUFFIX}"), encrypt(path.read_bytes(), passphrase)
-            entry.type, entry.linkname, entry.size = tarfile.REGTYPE, "", len(content)  # It may be a hard link.
-            archive.addfile(entry, io.BytesIO(content))
-    return keys
+        content = path.read_bytes()
+        if passphrase and content.strip() == passphrase.strip().encode():
+            continue  # The file of the passphrase, or a copy of it.
+        if is_certificate(path, content):
+            add(path, path, content)
+            continue
+        if path in configuration:  # A restore needs the rest of it, also if the passphrase is lost.
+            public, settings = without_secrets(content)
+            add(path, path, public)
+            secrets.others += (f"{path}: {key}" for key in settings)
+        else:
+            (secrets.keys if has_private_key(path) else secrets.others).append(str(path))
+        if encrypt is not None:
+            add(path, Path(f"{path}{SUFFIX}"), encrypt(content))
+    # The keys of the group's own authority are made anew.
+    missing = [*secrets.others, *(key for key in secrets.keys if Path(key).is_relative_to(config_file.parent))]
+    if missing:
+        add(config_file.resolve(), config_file.with_name(NOTICE_FILE), notice_text(missing).encode())
+    return secrets
 
 
-def _write_archive(scratch: Path, config_dir: Path, data_dir: Path, passphrase: str) -> tuple[Path, list[Path]]:
-    """Return a durable, private archive in `scratch`, and the files with private keys.
+def _list_files(config_dir: Path, data_dir: Path, scratch: Path) -> list[Path]:
+    """Return the paths of the configuration and of the certificates, each directory before its content."""
+    paths = {data_dir}
+    for directory in filter(Path.exists, (config_dir, data_dir / "tls")):
+        paths |= {directory, *directory.rglob("*")}
+    # The data directory may be below that of the configuration, and so may the archive that is being written.
+    live_stores = {*data_dir.glob("*.db*"), *data_dir.glob("consensus*")}
+    return sorted(path for path in paths - live_stores - {config_dir / NOTICE_FILE} if not path.is_relative_to(scratch))
 
-    It has the paths, owners and modes of the originals.
-    """
+
+def _write_archive(scratch: Path, config_file: Path, data_dir: Path, passphrase: str) -> tuple[Path, _Secrets]:
+    """Return a durable, private archive in `scratch`, with the paths, owners and modes of the originals."""
     run_rescue("backup", "--to", str(scratch / "consensus.db"), quiet=True)
     for name in _LOCAL_STORES:
         if (data_dir / name).exists():
@@ -99,10 +145,7 @@ def _write_archive(scratch: Path, config_dir: Path, data_dir: Path, passphrase: 
     path.touch(mode=0o600)
     with path.open("wb") as stream:
         with tarfile.open(fileobj=stream, mode="w") as archive:
-            keys = _add_files(archive, config_dir, passphrase)
-            archive.add(data_dir, recursive=False)
-            if (data_dir / "tls").exists():
-                keys += _add_files(archive, data_dir / "tls", passphrase)
+            secrets = _add_files(archive, _list_files(config_file.parent, data_dir, scratch), config_file, passphrase)
             owner = archive.gettarinfo(data_dir)
             for copy_file in sorted(scratch.glob("*.db")):
                 entry = archive.gettarinfo(copy_file, str(data_dir / copy_file.name))
@@ -112,4 +155,4 @@ def _write_archive(scratch: Path, config_dir: Path, data_dir: Path, passphrase: 
                     archive.addfile(entry, content)
         stream.flush()
         os.fsync(stream.fileno())
-    return path, keys
+    return path, secrets

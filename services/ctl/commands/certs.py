@@ -178,7 +178,7 @@ def restore_keys(
         bool, typer.Option("--new-authority", help="Create a new root instead; all clients need new certificates.")
     ] = False,
 ) -> None:
-    """Give this node keys again, after unpacking a backup and before `primacy node force-new-group`."""
+    """Give this node its secrets again, after unpacking a backup and before `primacy node force-new-group`."""
     if (passphrase_file is not None) == new_authority:
         raise CtlError("give the --passphrase-file of the backup, or else --new-authority", Exit.USAGE)
     with file_errors():
@@ -186,11 +186,12 @@ def restore_keys(
         if passphrase_file is None:
             files.create_authority()
             keys = [files.keys.signer_key, files.keys.key]
-            message = line(good("Created"), " a new authority. Invite all nodes, agents and users again.")
+            lines = [line(good("Created"), " a new authority. Invite all nodes, agents and users again.")]
+            lines += map(line, files.read_backup_notice())
         else:
             keys = files.decrypt_keys(read_passphrase(passphrase_file))
-            message = line(good("Decrypted"), f" {', '.join(map(str, keys))}.")
-    output.show([message], {"keys": list(map(str, keys))})
+            lines = [line(good("Decrypted"), f" {', '.join(map(str, keys))}.")]
+    output.show(lines, {"keys": list(map(str, keys))})
 
 
 async def _certificates(
