@@ -5,7 +5,7 @@ all:
     primacy_package: primacy.deb
     primacy_seeds: ["db1:3306", "db2:3306"]
     primacy_cluster: shop
-    primacy_agent_options: [--allow-copy, --allow-option-file]
+    primacy_agent_options: [--allow-copy]
   children:
     primacy_nodes:
       hosts:

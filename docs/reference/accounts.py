@@ -14,6 +14,12 @@ _ROOT: Final = Path(__file__).parents[2]
 GRANTING_FILES: Final = (*WRITTEN_PAGES, *sorted(_ROOT.glob("compose/mysql/*.sql")))
 
 _TASKS: Final = {"primacy_reader": READER_TASKS, "primacy": INSTALLED_TASKS}
+_OTHER_USERS: Final = {
+    Task.COMPARE_SCHEMA: "`primacy_reader`, optional",
+    Task.REPLICATE: "`primacy_replication`",
+    Task.DONATE: "`primacy_clone`",
+    Task.ADMIT_HOSTS: "`primacy`, without `--account-host`",
+}
 _MYSQL: Final = Dialect.of_session("8.4.0")
 _SERVERS: Final = {
     "MySQL 8.4 and later": _MYSQL,
@@ -46,15 +52,17 @@ def accounts_page() -> str:
         "`primacy status` or `primacy preflight` names when a cluster needs them. On MySQL, some of these exist only",
         "in one release series, and a replica of another series stops at their `GRANT`. During an upgrade, grant them",
         "on each server with `sql_log_bin = 0`.",
-        "\nOn a database host, `primacy init` also creates `primacy_replication`, with only `REPLICATION SLAVE`. A",
-        "former primary replicates with it, so it must admit the database hosts. `--replication-user` names another.",
+        "\n`primacy init` also creates two accounts with which the database hosts log in. A former primary replicates",
+        "with `primacy_replication`; `--replication-user` names another. A rebuild copies with `primacy_clone`.",
+        "\nWithout `--account-host`, each account exists only for the addresses that need it, and `primacy` gets the",
+        "privileges to add those of new nodes and servers. With it, or by hand, leave these privileges out.",
     ]
     for title, dialect in _SERVERS.items():
         lines += [f"\n## {title}\n", "```", *(_grant(user, "10.%", dialect) for user in _TASKS), "```\n"]
         lines.append("| privileges | account | needed to |\n|---|---|---|")
         for task in Task:
             users = ", ".join(f"`{user}`" for user, tasks in _TASKS.items() if task in tasks)
-            if task is not Task.REPLICATE and (privileges := required_privileges([task], dialect)):
-                optional = "`primacy_reader`, optional" if task is Task.COMPARE_SCHEMA else "`primacy`, optional"
-                lines.append(f"| `{', '.join(privileges)}` | {users or optional} | {task.value} |")
+            if privileges := required_privileges([task], dialect):
+                users = users or _OTHER_USERS.get(task, "`primacy`, optional")
+                lines.append(f"| `{', '.join(privileges)}` | {users} | {task.value} |")
     return "\n".join(lines) + "\n"

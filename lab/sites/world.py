@@ -74,6 +74,7 @@ class Environment:
         shared_hosts: The node of a site runs on the host of the first server there.
         shared_disks: With `shared_hosts`, such a node also has its data on the disk of that server.
         witness: The last node cannot reach the servers, and never leads.
+        default_accounts: `init` gets neither `--account-host` nor the lab's replication account, which admits any host.
     """
 
     seeds: Naming = Naming.NAME
@@ -83,6 +84,7 @@ class Environment:
     shared_hosts: bool = False
     witness: bool = False
     shared_disks: bool = False
+    default_accounts: bool = False
 
 
 @contextlib.asynccontextmanager
@@ -200,13 +202,14 @@ class World(Sites):
         }
         etc = self._config_file(site).parent
         etc.mkdir(parents=True)
-        if self.layout.flavor is Flavor.MARIADB:
+        if self.layout.flavor is Flavor.MARIADB and not self.environment.default_accounts:
             account = self.credentials.replication
             password_file = account.password_file(etc).name
             settings["mysql"] = {"replication_user": account.user, "replication_password_file": password_file}
         self._config_file(site).write_text(tomlkit.dumps(settings))
         seeds, pattern = ",".join(map(str, self.servers)), "fd00:%" if self.environment.ipv6 else "10.%"
-        await self._set_up_node(site, f"init --seed {seeds} --account-host {pattern}")
+        hosts = "" if self.environment.default_accounts else f" --account-host {pattern}"
+        await self._set_up_node(site, f"init --seed {seeds}{hosts}")
         invitation = await self.invite("--user ann --role admin")
         login = await self._run(self._workstation, f"access login {invitation} -d {self._etc}/ann --output json")
         variables = _json(login)["variables"]
@@ -260,6 +263,7 @@ class World(Sites):
         if server not in self._joined_agents:
             invitation = await self.invite(f"--agent {server.known_as}")
             line = f"agent join {invitation} --data-dir {server.agent.directory} --output json"
+            line += " --no-allow-option-file"  # Only systemd would install it.
             _json(await self._run(server.host, line, {FILE_VARIABLE: str(server.agent.directory / "agent.toml")}))
             self._joined_agents.add(server)
 

@@ -18,18 +18,18 @@ from pymysql.cursors import DictCursor
 
 from services.ctl.failure import CtlError, Exit
 from services.ctl.node_files import MysqlAccount
-from services.shared.mysql.account_sql import create_user_statements
-from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.account_hosts import admits_host
+from services.shared.mysql.account_sql import completing_statements
+from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.errors import MysqlError, translated
 from services.shared.mysql.password_hash import is_password_of
-from services.shared.mysql.privileges import grant_statements, missing_privileges
+from services.shared.mysql.privileges import user_condition
 from services.shared.mysql.replication_status import channels_from_rows
 from services.shared.mysql.results import Row
 from services.shared.runtime.own_address import is_own_host
 from services.shared.topology.key import InstanceKey
 
-ANY_HOST: Final = "%"
 _MARIADB_FILE: Final = "aria_log_control"
 _SERVER_FILES: Final = frozenset({_MARIADB_FILE, "mysql.ibd", "ibdata1"})
 """A server keeps one of these open. The name of its process depends on the package, and on how it was started."""
@@ -73,6 +73,10 @@ def find_servers() -> list[LocalServer]:
             if process.num_threads() > 1 and (server := _server_of(process)):
                 servers.append(server)
     return sorted(servers, key=lambda server: server.likely_port)
+
+
+def mariadb_ports(servers: Iterable[LocalServer]) -> set[int]:
+    return {port for server in servers if server.is_mariadb for port in server.ports}
 
 
 def _server_of(process: psutil.Process) -> LocalServer | None:
@@ -161,20 +165,20 @@ def require_failover_settings(sessions: Iterable[AdminSession]) -> None:
         )
 
 
-def missing_statements(session: AdminSession, accounts: Sequence[MysqlAccount], host: str) -> list[str]:
+def missing_statements(session: AdminSession, accounts: Sequence[MysqlAccount], *, has_pattern: bool) -> list[str]:
     """Return the statements that complete the accounts on a server; none if a replica has received them.
 
     An existing account never gets another password: a replica, or another group of nodes, may be using it.
 
     Args:
-        host: The pattern for the hosts of the accounts. Empty: the hosts that an account has, or else any host.
+        has_pattern: The operator has named the hosts. Otherwise those that an account has are completed too.
 
     Raises:
         CtlError: An account has another password, or is missing on a server that is not a primary.
         MysqlError: The accounts cannot be read.
     """
     statements = []
-    for account in (account for account in accounts if account.user):  # `mysql.reader_user` may be empty.
+    for account in accounts:
         hosts = _hosts_of(session, account)
         if hosts and (account.is_imported or session.why_not_primary):
             continue
@@ -184,15 +188,17 @@ def missing_statements(session: AdminSession, accounts: Sequence[MysqlAccount], 
                 f"{_BY_HAND}",
                 Exit.REFUSED,
             )
-        for pattern in [host] if host else hosts or [ANY_HOST]:
-            name, grants = f"{account.user}@{pattern}", list[str]()
+        patterns = account.hosts
+        if hosts and not has_pattern:
+            new = (host for host in account.hosts if not any(admits_host(pattern, [host]) for pattern in hosts))
+            patterns = [*hosts, *(new if account.is_managed else ())]
+        for pattern in patterns:
+            name, grants = f"{account.user}@{pattern}", None
             if pattern in hosts:
                 rows = session.query(f"SHOW GRANTS FOR {quoted_account(name)}")
                 grants = [str(value) for row in rows for value in row.values()]
-            else:
-                statements += create_user_statements(name, account.password)
-            privileges = missing_privileges(grants, account.tasks, session.dialect)
-            statements += grant_statements(privileges, name)
+            tasks = account.tasks_from(pattern)
+            statements += completing_statements(name, account.password, tasks, session.dialect, grants)
     return statements
 
 
@@ -200,14 +206,14 @@ def _hosts_of(session: AdminSession, account: MysqlAccount) -> list[str]:
     """Return the hosts for which a user exists with its password; raise `CtlError` if it has only other passwords."""
     rows = session.query(
         "SELECT CONVERT(Host USING utf8mb4) AS host, HEX(authentication_string) AS hash FROM mysql.user"  # noqa: S608
-        f" WHERE HEX(User) = {literal(account.user.encode().hex().upper())}"
+        f" WHERE {user_condition(account.user)}"
     )
     hosts = [
         str(row["host"])
         for row in rows
         if is_password_of(account.password, bytes.fromhex(row["hash"] or "")) is not False
     ]
-    if rows and not hosts:
+    if (rows and not hosts) or any(row["host"] in account.hosts and row["host"] not in hosts for row in rows):
         if account.is_imported:
             remedy = "Correct its password file"
         elif account.prefix == "replication_":

@@ -12,8 +12,8 @@ import os
 import secrets
 import stat
 import tomllib
-from collections.abc import Iterator, Mapping, MutableMapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final, Self
@@ -27,6 +27,7 @@ from services.ctl.configuration import mistakes
 from services.ctl.encrypted_keys import SUFFIX, decrypt
 from services.ctl.failure import CtlError, Exit
 from services.ctl.program import run_program
+from services.shared.mysql.account_hosts import as_account_hosts
 from services.shared.mysql.account_sql import account_statements, as_script
 from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task
 from services.shared.runtime.clock import wall_now
@@ -93,6 +94,8 @@ class MysqlAccount:
         prefix: That of its two keys in the table `[mysql]`, such as `reader_`.
         password_file: As `primacy.toml` names it. The file may not exist yet.
         is_imported: The operator has created the account, so its hosts and privileges stay as they are.
+        hosts: The addresses or patterns for which it is created.
+        is_managed: The leader creates it for the addresses of further hosts.
     """
 
     prefix: str
@@ -101,6 +104,28 @@ class MysqlAccount:
     password: str = field(repr=False)
     tasks: Sequence[Task]
     is_imported: bool = False
+    hosts: Sequence[str] = ()
+    is_managed: bool = False
+
+    @property
+    def is_for_nodes(self) -> bool:
+        """Whether nodes log in with it. Database hosts use the others."""
+        return Task.PROBE in self.tasks
+
+    def tasks_from(self, host: str) -> Sequence[Task]:
+        """Return its tasks for one host. Only an account for a single address may create accounts."""
+        admits = self.is_managed and Task.RECOVER in self.tasks and as_account_hosts([host])
+        return (*self.tasks, Task.ADMIT_HOSTS) if admits else self.tasks
+
+
+def accounts_script(accounts: Iterable[MysqlAccount]) -> str:
+    """Return the SQL that creates accounts for their hosts."""
+    return as_script(
+        statement
+        for account in accounts
+        for host in account.hosts
+        for statement in account_statements(f"{account.user}@{host}", account.password, account.tasks_from(host))
+    )
 
 
 def short_address(address: NodeAddress) -> str:
@@ -205,29 +230,45 @@ class NodeFiles:
                     directory.rmdir()
             raise
 
-    def accounts(self, replication_user: str, replication_password: str | None) -> list[MysqlAccount]:
-        """Return the accounts for discovery, recovery and replication; missing passwords are generated, not written.
+    def accounts(
+        self, replication_user: str = "", replication_password: str | None = None, clone_user: str = ""
+    ) -> list[MysqlAccount]:
+        """Return the accounts for discovery, recovery, replication and copies, without their hosts.
+
+        Missing passwords are generated, not written.
 
         Args:
-            replication_user: Used unless `primacy.toml` names one. If neither does, the third account is left out.
+            replication_user: Used unless `primacy.toml` names one. If neither does, that account is left out.
             replication_password: Its password if the account exists already; None = primacy creates the account.
+            clone_user: Like `replication_user`.
         """
         mysql = {**_MYSQL_DEFAULTS, **self.config.get("mysql", {})}
+        managed = self.config.get("recovery", {}).get("managed_accounts", ())
         accounts = [
             self._account(prefix, mysql[f"{prefix}user"], mysql[f"{prefix}password_file"], tasks)
             for prefix, tasks in (("reader_", READER_TASKS), ("", INSTALLED_TASKS))
+            if mysql[f"{prefix}user"]
         ]
-        prefix, tasks = "replication_", (Task.REPLICATE,)
-        file = mysql.get("replication_password_file", "replication_password")
-        if configured := mysql.get("replication_user"):
-            if "replication_password_file" in mysql:
-                password = read_secret(self._path(file))
-                accounts.append(MysqlAccount(prefix, configured, file, password, tasks, is_imported=True))
-        elif replication_password is not None:
-            accounts.append(MysqlAccount(prefix, replication_user, file, replication_password, tasks, is_imported=True))
-        elif replication_user:
-            accounts.append(self._account(prefix, replication_user, file, tasks))
-        return accounts
+        for prefix, user, imported_password, tasks in (
+            ("replication_", replication_user, replication_password, (Task.REPLICATE,)),
+            ("clone_", clone_user, None, (Task.DONATE,)),
+        ):
+            file = mysql.get(f"{prefix}password_file", f"{prefix}password")
+            if configured := mysql.get(f"{prefix}user"):
+                if f"{prefix}password_file" in mysql:
+                    password = read_secret(self._path(file))
+                    accounts.append(MysqlAccount(prefix, configured, file, password, tasks, configured not in managed))
+            elif imported_password is not None:
+                accounts.append(MysqlAccount(prefix, user, file, imported_password, tasks, is_imported=True))
+            elif user:
+                accounts.append(self._account(prefix, user, file, tasks))
+        return [replace(account, is_managed=account.user in managed) for account in accounts]
+
+    @property
+    def has_operator_passwords(self) -> bool:
+        """Whether the operator has supplied recovery's password, and so may have created the accounts by hand."""
+        file = {**_MYSQL_DEFAULTS, **self.config.get("mysql", {})}["password_file"]
+        return self._path(file).exists() and not self._path("clone_password").exists()
 
     def _account(self, prefix: str, user: str, file: str, tasks: Sequence[Task]) -> MysqlAccount:
         # The suffix satisfies the password policies of both servers, which require each class of characters. MySQL
@@ -240,7 +281,6 @@ class NodeFiles:
         node: NodeIdentity,
         seeds: Sequence[str],
         accounts: Sequence[MysqlAccount],
-        account_host: str,
         shared_backend: str = "",
     ) -> None:
         """Write the authority, the passwords, the accounts' SQL and the pending configuration; check the backend."""
@@ -249,6 +289,8 @@ class NodeFiles:
             mysql |= {f"{account.prefix}user": account.user, f"{account.prefix}password_file": account.password_file}
         config = self._completed({"mysql": mysql, "discovery": {}}, node, FIRST_MEMBER_ID)
         config["discovery"]["seeds"] = list(seeds)
+        if managed := [account.user for account in accounts if account.is_managed]:
+            _fill(config, {"recovery": {"managed_accounts": managed}})
         if shared_backend:
             config["consensus"]["shared_backend"] = shared_backend
         self.joined_file.unlink(missing_ok=True)
@@ -256,17 +298,12 @@ class NodeFiles:
             self.keys.signer_key.unlink(missing_ok=True)  # Certificates of an earlier group must not be valid here.
             root = Signer.root_certificate(private_key(self.keys.signer_key), wall_now())
             self._write_certificates(node, root, root)
-        for account in accounts:
+        for account in reversed(accounts):  # After an interruption, `has_operator_passwords` must not change.
             file = self._path(account.password_file)
             if not file.exists() or read_secret(file) != account.password:
                 replace_file(file, f"{account.password}\n".encode(), GROUP_READABLE)
-        statements = (
-            statement
-            for account in accounts
-            if not account.is_imported
-            for statement in account_statements(f"{account.user}@{account_host}", account.password, account.tasks)
-        )
-        replace_file(self.accounts_file, as_script(statements).encode())
+        script = accounts_script(account for account in accounts if not account.is_imported)
+        replace_file(self.accounts_file, script.encode())
         self._write_pending(config)
         if config["consensus"].get("shared_backend"):
             self._run_consensus("the shared backend was refused", "--prepare-backend", *seeds)

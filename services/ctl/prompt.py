@@ -15,12 +15,12 @@ def can_ask(output: OutputFormat) -> bool:
     return output is OutputFormat.TEXT and sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def confirm(question: str) -> bool:
+def confirm(question: str, *, default: bool = False) -> bool:
     """Return the answer to a question that precedes all changes; raise `CtlError` at Ctrl-C or the end of the input."""
     # The handler of asyncio only cancels the task, which would keep waiting for the answer.
     handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
-        return typer.confirm(question, err=True)
+        return typer.confirm(question, default=default, err=True)
     except typer.Abort:
         raise CtlError("nothing was changed", Exit.REFUSED) from None
     finally:

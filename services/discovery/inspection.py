@@ -138,6 +138,8 @@ class Inspector:
         if not user or user == probes.name.rpartition("@")[0]:
             return probes, {}
         hosts = (await self._queries.ask(key, {_HOSTS: select_hosts(user)})).rows.get(_HOSTS)
+        # With an entry for each node, the one of this node has the host with which discovery has logged in.
+        hosts = [row for row in hosts or () if row["host"] == probes.name.rpartition("@")[2]] or hosts
         if hosts is None or len(hosts) != 1:
             problem = "could not be read" if hosts is None else f"has {len(hosts)} entries, not one"
             return Account(name=user), {GRANTS: f"the account {user} of recoveries {problem}"}

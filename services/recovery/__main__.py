@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -22,10 +22,12 @@ from services.recovery.assemble import RecoveryPorts, assemble
 from services.recovery.clients.host import HostChecks
 from services.recovery.clients.lease_holder import LeaseChecks
 from services.recovery.clients.nodes import GatewayClient
+from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.hooks import Hooks
 from services.recovery.execute.accounts import Credentials, ReplicationAccount, UpstreamPasswords
 from services.recovery.execute.mysql.adapter import MysqlExecutor
+from services.recovery.execute.mysql.admission import HostAdmission
 from services.recovery.execute.mysql.logins import LoginChecks
 from services.recovery.execute.mysql.provision import provision
 from services.recovery.execute.mysql.upstream_logins import UpstreamLogins
@@ -176,6 +178,9 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
     def reader_connection() -> ConnectionSettings:
         return settings.connection(settings.connect_timeout, reader=True)
 
+    def admission(node: RecoveryNode, keys: KeyPins, node_endpoints: Callable[[], Sequence[str]]) -> HostAdmission:
+        return HostAdmission(node, reach(node.state, keys), settings.managed_accounts, node_endpoints)
+
     trust = TrustFollower(settings.consensus_endpoint, settings)
     ports = RecoveryPorts(
         open_channel=partial(open_channel, settings=settings),
@@ -194,6 +199,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
         proxysql_account=inputs.proxysql,
         check_host=HostChecks(settings, inputs.hooks, inputs.store_dirs),
         trust=lambda: trust.state,
+        admission=admission if settings.managed_accounts else None,
     )
     async with assemble(settings, ports) as recovery:
         api, node_state = recovery.api, recovery.app.node.state

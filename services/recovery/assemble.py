@@ -95,6 +95,7 @@ from services.recovery.integrations.publish.stores import (
 from services.recovery.integrations.publish.withdrawal import Withdrawals
 from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
 from services.recovery.ports import (
+    Admission,
     Executor,
     Provision,
     RouterPort,
@@ -140,6 +141,7 @@ class RecoveryPorts:
         targets: Returns the targets of notifications that are configured now.
         check_host: Returns the problems of this node's disk, files and hook receivers; blocks. None: it has no host.
         trust: Returns the trust of the group, whose keys agents get; None = it is not known.
+        admission: Returns what admits new hosts, given a function for the endpoints of all nodes; None = nothing does.
     """
 
     open_channel: OpenChannel
@@ -158,6 +160,7 @@ class RecoveryPorts:
     proxysql_account: ProxysqlAccount
     check_host: Callable[[], Sequence[Condition]] | None = None
     trust: Callable[[], TrustState | None] = lambda: None
+    admission: Callable[[RecoveryNode, KeyPins, Callable[[], Sequence[str]]], Admission] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,8 +305,9 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         )
 
         declarations = Declarations(app, consensus, monitoring)
+        admission = None if ports.admission is None else ports.admission(node, keys, lambda: group.recovery_endpoints)
         planned_work: PlannedWorkRequests = PlannedWorkRequests(
-            app, consensus, monitoring, declarations, ports.provision(keys), health.clusters
+            app, consensus, monitoring, declarations, ports.provision(keys), health.clusters, admission
         )
         verifier = Verifier(node, consensus, partial(ports.open_comparer, keys))
 
@@ -351,6 +355,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
                     apart(Drills(app, planned_work, health.clusters).run),
                     apart(verifier.run),
                     apart(hook_checks.run),
+                    *([apart(admission.run)] if admission else ()),
                     report_health(ports.set_serving, feeds, changed),
                     feeds.run(),
                 ):

@@ -213,6 +213,16 @@ SideEffectHandler = Callable[[Command, LeaseGuard], Coroutine[Any, Any, StepResu
 CallHook = Callable[[HookCall], Coroutine[Any, Any, HookOutcome]]
 
 
+class Admission(Protocol):
+    """Creates primacy's accounts for the addresses of nodes and servers that lack them."""
+
+    async def run(self) -> None:
+        """Do that for the nodes, and for the members of each cluster, until cancelled."""
+
+    async def admit_server(self, cluster_id: str, server: InstanceKey) -> None:
+        """Do that for a server that is about to become a member, if the primary can commit now."""
+
+
 class RouterPort(Protocol):
     """Routers as one node observes them. Health, the switchover and the drain ask only through this port."""
 

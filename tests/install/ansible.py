@@ -97,6 +97,8 @@ async def _install(installation: Installation, playbook: Playbook) -> None:
     assert await playbook.run("no change") == set()
     for server in installation.servers:
         await until_success(server.machine, "journalctl --unit primacy-agent --grep agent.process_found")
+        await server.machine.run("grep 'allow_option_file = true' /etc/primacy-agent/agent.toml")
+    await installation.healthy(installation.nodes[-1])
     assert installation.nodes[-1].host.address in (installation.router.root / "etc/haproxy/haproxy.cfg").read_text()
 
 

@@ -1,6 +1,6 @@
 """Debian systems with stock servers, on which a test does what docs/how-to/install.md and nodes.md tell a reader.
 
-The reader types each command at a terminal, fills in the tokens, and answers each question with yes.
+The reader types each command at a terminal, fills in the tokens, and presses Enter when `init` or `join` asks.
 """
 
 from __future__ import annotations

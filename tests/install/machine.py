@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import select
 import shutil
 import subprocess
@@ -173,7 +174,10 @@ class Machine:
         return result.stdout
 
     async def run_at_terminal(self, script: str) -> str:
-        """Run shell commands as `run` does, but at a terminal, and answer each question with yes; return all output."""
+        """Run shell commands as `run` does, but at a terminal; return all output.
+
+        The questions of `init` and `join` get only Enter, and all others get yes.
+        """
         code, output = await asyncio.to_thread(_agree_at_terminal, self._entering(script), _ENVIRONMENT, _COMMAND_S)
         assert code == 0, f"{self}# {script}\n{output}exit code {code}"
         return output
@@ -190,6 +194,7 @@ class Machine:
 
 def _agree_at_terminal(command: Sequence[str], environment: Mapping[str, str], silence_s: float) -> tuple[int, str]:
     """Return the exit code and the output of a command; it is killed after `silence_s` without output."""
+    agrees = not re.search(r"primacy (init|join) ", command[-1])
     keyboard, terminal = os.openpty()
     plain = {**environment, "TERM": "dumb", "NO_COLOR": "1"}
     process = subprocess.Popen(
@@ -200,9 +205,9 @@ def _agree_at_terminal(command: Sequence[str], environment: Mapping[str, str], s
     with contextlib.suppress(OSError):  # The read fails when the command has closed the terminal.
         while select.select([keyboard], [], [], silence_s)[0]:
             output += os.read(keyboard, 65536)
-            if output.count(b"[y/N]") > answer_count:
+            if len(questions := re.findall(rb"\[y/N]|\[Y/n]", output)) > answer_count:
                 answer_count += 1
-                os.write(keyboard, b"y\n")
+                os.write(keyboard, b"y\n" if questions[-1] == b"[y/N]" and agrees else b"\n")
         process.kill()
     code = process.wait()
     os.close(keyboard)

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, TypedDict
 
 import typer
 
 from services.ctl.arguments import password_of
+from services.ctl.client import GET_STATUS, members
+from services.ctl.commands.setup import file_errors
 from services.ctl.failure import CtlError, Exit
-from services.ctl.session import Output, command
+from services.ctl.node_files import NodeFiles, accounts_script
+from services.ctl.session import CommandSession, Output, command
 from services.ctl.text import line
+from services.shared.mysql.account_hosts import as_account_hosts
 from services.shared.mysql.account_sql import as_script, set_password_statements
+from services.shared.runtime.config.values import read_secret
+from services.shared.runtime.own_address import addresses_of
 
 app = typer.Typer(
     help="Print the SQL for primacy's MySQL accounts. It has hashes in place of passwords.", no_args_is_help=True
@@ -20,6 +27,35 @@ app = typer.Typer(
 
 class AccountScript(TypedDict):
     sql: str
+
+
+@command(app)
+async def create(
+    session: CommandSession[AccountScript],
+    host: Annotated[
+        list[str] | None,
+        typer.Option(metavar="PATTERN", help="An address, or a pattern such as 10.%; repeatable. Default: the nodes."),
+    ] = None,
+) -> None:
+    """Print the SQL that creates the accounts of this node's configuration: for a further cluster, or a further host.
+
+    Run it as root on a node, and pipe it into `mysql` on the primary. Existing accounts keep their passwords. Without
+    --host, the leader adds the accounts for the servers once it has discovered them.
+    """
+    with file_errors():
+        files = NodeFiles.of(None)
+        if not files.member_id:
+            raise CtlError("run this as root on a node that `primacy init` or `primacy join` has set up", Exit.REFUSED)
+        accounts = files.accounts()
+        for account in accounts:
+            read_secret(files.config_file.parent / account.password_file)  # Otherwise it would be a generated one.
+    if not host:
+        if not (accounts := [account for account in accounts if account.is_managed and account.is_for_nodes]):
+            raise CtlError("give --host: the accounts of this group are for hosts that you have chosen", Exit.USAGE)
+        nodes = members(await session.suite.first(GET_STATUS))
+        host = as_account_hosts(addresses_of(node.host for node in nodes))
+    script = accounts_script(replace(account, hosts=host) for account in accounts)
+    session.show(lambda: map(line, script.splitlines()), {"sql": script})
 
 
 @command(app, "set-password")
@@ -40,8 +76,5 @@ def set_password(
     """
     if not (password := password_of(user, password_file, "this command needs --password-file")):
         raise CtlError("the password is empty", Exit.USAGE)
-    _show(output, as_script(set_password_statements(user, password, retain_current=retain_current)))
-
-
-def _show(output: Output[AccountScript], script: str) -> None:
-    output.show([line(text) for text in script.splitlines()], {"sql": script})
+    script = as_script(set_password_statements(user, password, retain_current=retain_current))
+    output.show(map(line, script.splitlines()), {"sql": script})

@@ -15,6 +15,7 @@ from services.ctl.commands.database_host import AllowCopyOption, AllowOptionFile
 from services.ctl.commands.registry.requests import InstanceArgument, item_command
 from services.ctl.commands.setup import NodeArgument, TokenOption, file_errors, parse_node, parse_token
 from services.ctl.failure import CtlError, Exit
+from services.ctl.local_servers import find_servers, mariadb_ports
 from services.ctl.session import Output, command
 
 app = typer.Typer(help="Set up the optional agent of a database host, or forget one.", no_args_is_help=True)
@@ -48,7 +49,11 @@ def join(
         raise CtlError(f"--virtual-ip needs one --port; for several servers, add the addresses to {file}", Exit.USAGE)
     with file_errors():
         kept = () if port or virtual_ip else configured_servers()
-        servers = kept or [ServerSettings(number, virtual_ips=tuple(virtual_ip or ())) for number in port or [3306]]
+        mariadb = mariadb_ports(find_servers())
+        servers = kept or [
+            ServerSettings(number, virtual_ips=tuple(virtual_ip or ()), allow_option_file=number in mariadb)
+            for number in port or [3306]
+        ]
         permitted = Permissions(allow_copy, allow_option_file).applied_to(servers)
         result = set_up_agent(node, invitation, permitted, data_dir, start=start)
     output.show(*result)

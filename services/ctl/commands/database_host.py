@@ -1,6 +1,6 @@
 """What `primacy init` and `primacy join` offer on a database host: the MySQL accounts, and the agent.
 
-Each offer is first planned, which asks all questions and changes nothing. Without a terminal, the answer is no.
+Each offer is first planned, which asks all questions and changes nothing. Enter answers yes, and so does a script.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -22,10 +22,10 @@ from services.ctl.arguments import password_of
 from services.ctl.client import DISCOVERY, Suite
 from services.ctl.failure import CtlError, Exit
 from services.ctl.local_servers import (
-    ANY_HOST,
     AdminSession,
     LocalServer,
     find_servers,
+    mariadb_ports,
     missing_statements,
     require_failover_settings,
 )
@@ -34,19 +34,31 @@ from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask, confirm
 from services.ctl.session import OptionGroup
 from services.ctl.systemd import ask_systemd
+from services.shared.mysql.account_hosts import as_account_hosts
 from services.shared.mysql.errors import AccessDenied, MysqlError
+from services.shared.runtime.own_address import RESOLVER, addresses_of, source_addresses
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
 
 _REPLICATION_USER: Final = "primacy_replication"
+_CLONE_USER: Final = "primacy_clone"
 _ROOT: Final = "root"
+_COPY_QUESTION: Final = "May primacy copy this server, and replace its data when it must be rebuilt?"
+_OPTION_FILE_QUESTION: Final = "May primacy keep the settings that it needs in an option file of its own?"
 
 AllowCopyOption = Annotated[
-    bool | None, typer.Option(help="MariaDB: let primacy copy the servers here, and replace their data with a copy.")
+    bool | None,
+    typer.Option(
+        help="MariaDB: let primacy copy the servers here, and replace their data with a copy. Default for a new agent: "
+        "yes, except with `primacy agent join`."
+    ),
 ]
 AllowOptionFileOption = Annotated[
     bool | None,
-    typer.Option(help="MariaDB: let primacy keep the settings that the server needs in an option file of its own."),
+    typer.Option(
+        help="MariaDB: let primacy keep the settings that the server needs in an option file of its own. Default for a "
+        "new agent: yes."
+    ),
 ]
 
 
@@ -57,14 +69,18 @@ class AccountPlan:
     Attributes:
         sessions: One for each seed on this host; none if the operator creates the accounts.
         statements: What each session still has to run.
+        obstacle: Why a script's `init` leaves the accounts to the operator, although a seed runs on this host.
     """
 
     accounts: Sequence[MysqlAccount]
     sessions: Sequence[AdminSession] = ()
     statements: Sequence[tuple[AdminSession, Sequence[str]]] = ()
+    obstacle: str = ""
 
     def carry_out(self) -> Iterator[str]:
         """Create the accounts, and yield a sentence for each changed server; raise `CtlError`."""
+        if self.obstacle:
+            yield f"The accounts were not created: {self.obstacle}."
         for session, statements in self.statements:
             try:
                 for statement in statements:
@@ -95,13 +111,15 @@ class AccountOptions(OptionGroup):
             bool | None,
             typer.Option(
                 help="Create the MySQL accounts through the socket of the primary on this host. Default: ask; in a "
-                "script, no."
+                "script, yes if the login works."
             ),
         ] = None,
         account_host: Annotated[
             str,
             typer.Option(
-                metavar="PATTERN", help="Hosts from which the MySQL accounts may log in, such as 10.%. Default: any."
+                metavar="PATTERN",
+                help="Hosts from which the MySQL accounts may log in, such as 10.%. Default: the address of each node "
+                "and server; primacy adds those of new ones.",
             ),
         ] = "",
         admin_user: Annotated[str, typer.Option(metavar="USER", help="The account for that socket.")] = _ROOT,
@@ -113,7 +131,7 @@ class AccountOptions(OptionGroup):
             typer.Option(
                 metavar="USER",
                 help="The account with which a former primary replicates; MariaDB and pairs need one. It is created "
-                f"with the others. Default with --create-accounts: {_REPLICATION_USER}.",
+                f"with the others. Default: {_REPLICATION_USER}; none in the SQL file for --account-host.",
             ),
         ] = "",
         replication_password_file: Annotated[
@@ -126,36 +144,49 @@ class AccountOptions(OptionGroup):
             create_accounts, account_host, admin_user, admin_password_file, replication_user, replication_password_file
         )
 
-    @property
-    def host_or_default(self) -> str:
-        return self.host or ANY_HOST
-
     def plan(
-        self, files: NodeFiles, seeds: Sequence[str], output: OutputFormat, cleanup: contextlib.ExitStack
+        self,
+        files: NodeFiles,
+        node: NodeIdentity,
+        seeds: Sequence[str],
+        output: OutputFormat,
+        cleanup: contextlib.ExitStack,
     ) -> AccountPlan:
         """Ask, log in, and read the accounts that exist; raise `CtlError` or `OSError`. `cleanup` ends the sessions."""
-        may_ask = self.create is None and not files.member_id and can_ask(output)
-        servers = _seeds_on_this_host(seeds) if self.create or may_ask else {}
+        is_offered = self.create is None and not files.member_id
+        servers = _seeds_on_this_host(seeds) if self.create or is_offered else {}
         if self.create and not servers:
             raise CtlError(
                 "no seed runs on this host, so nothing was changed. Run this as root on the host of the primary, or "
                 "without --create-accounts",
                 Exit.REFUSED,
             )
-        names = ", ".join(map(str, servers))
-        if may_ask and servers and not confirm(f"Create primacy's MySQL accounts through the socket of {names}?"):
+        question = f"Create primacy's MySQL accounts through the socket of {', '.join(map(str, servers))}?"
+        if is_offered and servers and can_ask(output) and not confirm(question, default=True):
             servers = {}
-        accounts = self._accounts(files, creates=bool(servers))
-        sessions = []
+        is_required = not is_offered or can_ask(output) or self.admin_password_file is not None
+        sessions, obstacle = [], ""
         for endpoint, server in servers.items():
-            sessions.append(session := self._log_in(server, endpoint, output))
-            cleanup.callback(session.close)
+            try:
+                sessions.append(session := self._log_in(server, endpoint, output))
+                cleanup.callback(session.close)
+            except MysqlError as error:
+                obstacle = f"{self.admin_user} cannot log in through the socket of {error}"
+                if is_required:
+                    remedy = "Give --admin-user and --admin-password-file, or add --no-create-accounts"
+                    raise CtlError(f"{obstacle}, so nothing was changed. {remedy}", Exit.REFUSED) from None
         primaries = [session for session in sessions if not session.why_not_primary]
+        if not primaries and not is_required:
+            sessions, obstacle = [], sessions[0].why_not_primary if sessions else obstacle
+        accounts = self._with_hosts(self._accounts(files, creates=bool(sessions)), node, seeds)
         try:
-            statements = [(one, missing_statements(one, accounts, self.host)) for one in primaries or sessions]
+            statements = [
+                (session, missing_statements(session, accounts, has_pattern=bool(self.host)))
+                for session in primaries or sessions
+            ]
         except MysqlError as error:
             raise CtlError(f"{error}; nothing was changed. Give another --admin-user", Exit.REFUSED) from None
-        return AccountPlan(accounts, sessions, statements)
+        return AccountPlan(accounts, sessions, statements, "" if sessions else obstacle)
 
     def _accounts(self, files: NodeFiles, *, creates: bool) -> list[MysqlAccount]:
         """Return the accounts. Once the node has a store, its configuration is fixed, and gets no further account."""
@@ -166,25 +197,36 @@ class AccountOptions(OptionGroup):
         if user and user != configured and (configured or files.member_id):
             problem = f"this node is set up with mysql.replication_user = {configured or 'none'}, not {user}"
             raise CtlError(f"{problem}; see {files.config_file}", Exit.REFUSED)
-        if creates and not user and not files.member_id and not mysql.get("replication_credentials_query"):
-            user = _REPLICATION_USER
-        return files.accounts(user, None if file is None else password_of(user, file, ""))
+        adds_accounts = not files.member_id and (creates or not files.has_operator_passwords)
+        # A pattern for the script may match only the nodes, and then a former primary could not use the account.
+        if adds_accounts and (creates or not self.host) and not mysql.get("replication_credentials_query"):
+            user = user or _REPLICATION_USER
+        password = None if file is None else password_of(user, file, "")
+        accounts = files.accounts(user, password, _CLONE_USER if adds_accounts else "")
+        if files.member_id or self.host:
+            return accounts
+        return [replace(account, is_managed=not account.is_imported) for account in accounts]
+
+    def _with_hosts(
+        self, accounts: Sequence[MysqlAccount], node: NodeIdentity, seeds: Sequence[str]
+    ) -> list[MysqlAccount]:
+        """Return the accounts with the hosts from which they log in."""
+        if self.host:
+            return [replace(account, hosts=[self.host]) for account in accounts]
+        RESOLVER.node_host = node.address.host
+        seed_addresses = addresses_of(InstanceKey.parse(seed).host for seed in seeds)
+        servers = as_account_hosts(seed_addresses)
+        nodes = as_account_hosts((*addresses_of([node.address.host]), *source_addresses(seed_addresses)))
+        return [replace(account, hosts=nodes if account.is_for_nodes else servers) for account in accounts]
 
     def _log_in(self, server: LocalServer, endpoint: InstanceKey, output: OutputFormat) -> AdminSession:
         user, file = self.admin_user, self.admin_password_file
         try:
-            try:
-                return AdminSession(server, endpoint, user, "" if file is None else password_of(user, file, ""))
-            except AccessDenied:
-                if file is not None or not can_ask(output):
-                    raise
-                return AdminSession(server, endpoint, user, password_of(user, None, ""))
-        except MysqlError as error:
-            raise CtlError(
-                f"{user} cannot log in through the socket of {error}, so nothing was changed. Give --admin-user and "
-                "--admin-password-file, or add --no-create-accounts",
-                Exit.REFUSED,
-            ) from None
+            return AdminSession(server, endpoint, user, "" if file is None else password_of(user, file, ""))
+        except AccessDenied:
+            if file is not None or not can_ask(output):
+                raise
+            return AdminSession(server, endpoint, user, password_of(user, None, ""))
 
 
 def _seeds_on_this_host(seeds: Sequence[str]) -> dict[InstanceKey, LocalServer]:
@@ -226,7 +268,11 @@ class AgentPlan:
         own = [endpoint for server in self.servers for endpoint in server.endpoints_among(endpoints)]
         hosts = [endpoint.host for endpoint in own] or [socket.gethostname().lower(), node.address.host]
         ports = {endpoint.port for endpoint in own} or {server.likely_port for server in self.servers}
-        servers = configured or [ServerSettings(port) for port in sorted(ports)]
+        mariadb = mariadb_ports(self.servers)
+        servers = configured or [
+            ServerSettings(port, allow_copy=port in mariadb, allow_option_file=port in mariadb)
+            for port in sorted(ports)
+        ]
         return sorted(set(hosts)), self.permissions.applied_to(servers)
 
 
@@ -242,22 +288,25 @@ class AgentOptions(OptionGroup):
         cls,
         agent: Annotated[
             bool | None,
-            typer.Option(help="Also set up the agent for the servers on this host. Default: ask; in a script, no."),
+            typer.Option(help="Also set up the agent for the servers on this host. Default: ask; in a script, yes."),
         ] = None,
         allow_copy: AllowCopyOption = None,
         allow_option_file: AllowOptionFileOption = None,
     ) -> AgentOptions:
-        if (allow_copy or allow_option_file) and not agent:
-            raise CtlError("--allow-copy and --allow-option-file need --agent", Exit.USAGE)
+        if allow_copy or allow_option_file:
+            if agent is False:
+                raise CtlError("--allow-copy and --allow-option-file need the agent", Exit.USAGE)
+            agent = True
         return cls(agent, Permissions(allow_copy, allow_option_file))
 
     def plan(self, files: NodeFiles, output: OutputFormat) -> AgentPlan | None:
         """Return the agent that the operator wants, None = none; raise `CtlError` if it cannot be set up."""
         if self.agent is None:
-            is_offered = can_ask(output) and files.own_certificate is None and agent_files.is_installed()
+            is_offered = files.own_certificate is None and agent_files.is_installed()
             if not is_offered or ask_systemd("is-active", agent_files.UNIT) or not (servers := find_servers()):
                 return None
-            if not confirm("A database server runs on this host. Set up primacy's agent for it?"):
+            question = "A database server runs on this host. Set up primacy's agent for it?"
+            if can_ask(output) and not confirm(question, default=True):
                 return None
         elif not self.agent:
             return None
@@ -272,9 +321,9 @@ class AgentOptions(OptionGroup):
         allow_copy, allow_option_file = self.permissions.allow_copy, self.permissions.allow_option_file
         if can_ask(output) and any(server.is_mariadb for server in servers):
             if allow_copy is None:
-                allow_copy = confirm("May primacy copy this server, and replace its data when it must be rebuilt?")
+                allow_copy = confirm(_COPY_QUESTION, default=True)
             if allow_option_file is None:
-                allow_option_file = confirm("May primacy keep the settings that it needs in an option file of its own?")
+                allow_option_file = confirm(_OPTION_FILE_QUESTION, default=True)
         return AgentPlan(servers, Permissions(allow_copy, allow_option_file))
 
 

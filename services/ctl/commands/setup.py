@@ -33,12 +33,14 @@ from services.ctl.local_servers import require_failover_settings
 from services.ctl.node_files import NodeFiles, NodeIdentity, short_address
 from services.ctl.open_ports import require_open_node, require_open_servers, require_reachable_from
 from services.ctl.output import OutputFormat
+from services.ctl.prompt import can_ask
 from services.ctl.render import Renderer
 from services.ctl.session import CommandSession, OptionGroup, Output, OutputOption, command, requester
 from services.ctl.settings import CtlSettings
 from services.ctl.systemd import has_unit, systemctl
 from services.ctl.text import Line, good, line, strong, time_text, warn
 from services.ctl.views.access import SHOWN_DIGITS
+from services.ctl.views.registry import DEFAULT_DURABILITY_LINES
 from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.config.settings import load_settings
 from services.shared.runtime.config.values import CONFIG_FILE, CONFIG_VARIABLE, config_path_to_write, is_loopback
@@ -192,14 +194,18 @@ def init(
         files = NodeFiles.of(options.data_dir)
         node = options.identity(files, [parse_node(seed).host for seed in seeds])
         _require_first_node(files, node)
-        account_plan = account_options.plan(files, seeds, options.output, sessions)
+        if not files.member_id and can_ask(options.output):  # A person can still decline.
+            Renderer().print(DEFAULT_DURABILITY_LINES)
+        account_plan = account_options.plan(files, node, seeds, options.output, sessions)
         agent_plan = agent_options.plan(files, options.output)
         if account_plan.sessions and not options.force and not files.member_id:
             require_failover_settings(account_plan.sessions)
             require_open_servers(seeds, node.address)
+        if not files.member_id and not can_ask(options.output) and options.output is OutputFormat.TEXT:
+            Renderer().print(DEFAULT_DURABILITY_LINES)
         if not files.member_id and not files.has_store:
             files.create_directories()
-            files.prepare_first(node, seeds, account_plan.accounts, account_options.host_or_default, shared_backend)
+            files.prepare_first(node, seeds, account_plan.accounts, shared_backend)
         for text in account_plan.carry_out():
             options.progress(text)
         if not files.member_id:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Annotated, Final, NotRequired, TypedDict
@@ -19,10 +20,12 @@ from services.ctl.arguments import OnlyClusterArgument, parse_endpoint
 from services.ctl.client import DISCOVERY, PRIMARIES, NodeResult, Suite, get_health, known_nodes
 from services.ctl.commands.findings import list_findings
 from services.ctl.failure import CtlError, Exit
-from services.ctl.output import json_line
+from services.ctl.output import OutputFormat, json_line
 from services.ctl.pictures.formats import dot, mermaid, svg
+from services.ctl.render import Renderer
 from services.ctl.session import CommandSession, command
 from services.ctl.text import Line, bad, endpoint_text, good, indent, line, plain, strong, warn
+from services.ctl.views.registry import DEFAULT_DURABILITY_LINES
 from services.ctl.views.topology import LINES, chosen_clusters, clusters_lines, primaries_lines, topology_lines
 from services.shared.offline.offline_file import problem_of, read_offline_file, read_text
 from services.shared.offline.snapshot_file import SnapshotFileError
@@ -209,6 +212,8 @@ async def discover(
     a server.
     """
     endpoints = [parse_endpoint(instance) for instance in instances]
+    if session.output is OutputFormat.TEXT:
+        Renderer(sys.stderr).print(DEFAULT_DURABILITY_LINES)
     shown: list[Line] = []
     exit_code = Exit.OK
     for endpoint in endpoints:

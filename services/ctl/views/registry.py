@@ -30,6 +30,15 @@ from services.shared.registry.policy import FIELDS, field_text, option_name, val
 
 Cells = tuple[Cell, ...]
 
+DEFAULT_DURABILITY_LINES: Final = (
+    line("By default, each commit will wait for a replica, so that a failover loses no write. The price:"),
+    line("  - a round trip for each commit;"),
+    line("  - a pause of 5 to 7 s when the last replica fails;"),
+    line("  - a restarted server stays read-only until a node opens it."),
+    line("To accept lost writes instead: primacy policy set fleet --durability async --reason WHY"),
+)
+"""What `init` and `discover` state before primacy takes a cluster on."""
+
 
 def item_lines(kind: str, items: Sequence[Any]) -> list[Line]:
     """Return one line per item; `kind` is the name of its message, such as `Downtime`."""

@@ -41,7 +41,15 @@ from services.recovery.core.procedures.planned_work.moves import (
 )
 from services.recovery.core.servers.inventory import describe_restart_risk
 from services.recovery.core.servers.record import ClusterRecord, RecordUpdate
-from services.recovery.ports import AdminLogin, ClusterStore, JournalRefused, JournalUnavailable, Monitoring, Provision
+from services.recovery.ports import (
+    AdminLogin,
+    Admission,
+    ClusterStore,
+    JournalRefused,
+    JournalUnavailable,
+    Monitoring,
+    Provision,
+)
 from services.shared.advice.advice import by_hand
 from services.shared.registry.items import moment
 from services.shared.runtime.clock import utc_now
@@ -129,6 +137,7 @@ class PlannedWorkRequests:
         declarations: Declarations,
         provision: Provision,
         health: Mapping[str, ClusterHealth],
+        admission: Admission | None = None,
     ) -> None:
         self._app = app
         self._node = app.node
@@ -138,6 +147,7 @@ class PlannedWorkRequests:
         self._declarations = declarations
         self._provision = provision
         self._health = health
+        self._admission = admission
         self._starting = asyncio.Lock()
 
     async def drain(self, scope: Scope, terms: DrainOptions, wait: timedelta, *, dry_run: bool = False) -> Progress:
@@ -270,6 +280,8 @@ class PlannedWorkRequests:
             if problem := await self._monitoring.discover(endpoint):
                 remedy = "" if login else "; --admin-user creates primacy's accounts on a blank server"
                 raise WorkRefused(f"{endpoint} was not added: {problem}{remedy}")
+        if self._admission is not None:  # Its copy logs in to the donor.
+            await self._admission.admit_server(job.cluster_id, endpoint)
         if site and place.server(endpoint).data_center != site:
             await self._set_site(endpoint, site, owner)
         return await self._advance([job], wait, progress)

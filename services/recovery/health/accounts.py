@@ -18,6 +18,7 @@ from services.shared.mysql.account_hosts import LOCAL_HOSTS, admits_host
 from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.password_hash import is_password_of
+from services.shared.mysql.privileges import user_condition
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -167,12 +168,16 @@ def _list_hosts(server: Instance) -> set[str]:
 
 def _report_refused_rejoin(name: str, primary: Instance, successor: InstanceKey) -> Condition:
     account = f"{literal(name)}@{literal((primary.address or primary.key).host)}"
+    create = f"CREATE USER {account} IDENTIFIED BY 'PASSWORD'"
+    if primary.flavor is Flavor.MARIADB:  # It would write that password to its binary log.
+        start = literal(f"CREATE USER {account} IDENTIFIED VIA mysql_native_password USING ")
+        create = f"EXECUTE IMMEDIATE CONCAT({start}, QUOTE(PASSWORD('PASSWORD')))"
+    grant = f"GRANT REPLICATION SLAVE ON *.* TO {account}"
     return report_not_ready(
         "rejoin-login-refused",
         f"after a failover, {primary.key} could not rejoin: "
         f"on {successor}, the account {name} allows logins only from the replicas' hosts",
-        f"on {primary.key}: create {account} with the hash that SHOW CREATE USER prints for {name}, then"
-        f" `GRANT REPLICATION SLAVE ON *.* TO {account}`",
+        f"on {primary.key}, with the password of {name}: `{create}`, then `{grant}`",
         primary.key,
     )
 
@@ -243,7 +248,7 @@ def build_password_hashes_query(dialect: Dialect, user: str) -> str:
     if dialect.mariadb:
         table, has_second = "mysql.user JOIN mysql.global_priv USING (User, Host)", "Priv LIKE '%auth_or%'"
     select = f"SELECT IF({has_second}, '', HEX(authentication_string)) AS hash FROM {table}"  # noqa: S608
-    return f"{select} WHERE HEX(User) = {literal(user.encode().hex().upper())} LIMIT {_MAX_HOSTS + 1}"
+    return f"{select} WHERE {user_condition(user)} LIMIT {_MAX_HOSTS + 1}"
 
 
 def has_other_password(password: str, rows: Sequence[Mapping[str, Any]]) -> bool:

@@ -21,6 +21,16 @@ def admits_host(pattern: str, hosts: Iterable[str]) -> bool:
     return any(_matches(pattern or "%", host) for host in hosts)
 
 
+def as_account_hosts(hosts: Iterable[str]) -> list[str]:
+    """Return the IP addresses among some hosts, each once, as a server sees a client on such a host."""
+    addresses = []
+    for host in hosts:
+        with suppress(ValueError):
+            address = ip_address(host)
+            addresses.append("127.0.0.1" if address.is_loopback and address.version == 4 else str(address))
+    return list(dict.fromkeys(addresses))
+
+
 def _matches(pattern: str, host: str) -> bool:
     if "/" in pattern:
         with suppress(ValueError):

@@ -14,7 +14,15 @@ from typing import Final
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.password_hash import caching_sha2_hash, native_hash
-from services.shared.mysql.privileges import Task, grant_statements, required_privileges
+from services.shared.mysql.privileges import (
+    INSERT_PLUGIN,
+    Task,
+    grant_statement,
+    grant_statements,
+    missing_privileges,
+    required_privileges,
+    user_condition,
+)
 from services.shared.runtime.system import new_uuid
 
 _IS_MARIADB: Final = "VERSION() LIKE '%MariaDB%'"
@@ -44,7 +52,7 @@ the one statement, also if it fails."""
 _RUN: Final = ("PREPARE statement FROM @statement", "EXECUTE statement")
 
 
-def create_user_statements(account: str, password: str) -> list[str]:
+def _create_user_statements(account: str, password: str) -> list[str]:
     """Return the statements that create an account (`user@host`) unless it exists, with the server's default plugin.
 
     Its password does not expire: `default_password_lifetime` would end all failovers on a day that no one has chosen.
@@ -60,16 +68,25 @@ def account_statements(account: str, password: str, tasks: Sequence[Task]) -> li
     """Return the statements that create an account (`user@host`) for some tasks. They can be repeated."""
 
     def global_grant(dialect: Dialect) -> str:
-        return literal(grant_statements(required_privileges(tasks, dialect), account)[0])
+        privileges = required_privileges(tasks, dialect)
+        return literal(grant_statement([one for one in privileges if one != INSERT_PLUGIN], account))
 
     cases = (f"WHEN {condition} THEN {global_grant(dialect)}" for condition, dialect in _OTHER_PRIVILEGES.items())
     _, *on_tables = grant_statements(required_privileges(tasks, _MYSQL), account)
     return [
-        *create_user_statements(account, password),
+        *_create_user_statements(account, password),
         "\n  ".join(("SET @statement = CASE", *cases, f"ELSE {global_grant(_MYSQL)} END")),
         *_RUN,
         *(f"/*!50700 {grant} */" for grant in on_tables),  # MariaDB skips this comment: its semi-sync is built in.
     ]
+
+
+def completing_statements(
+    account: str, password: str, tasks: Sequence[Task], dialect: Dialect, grants: Sequence[str] | None
+) -> list[str]:
+    """Return the statements for what an account lacks on one server; `grants` is None if it does not exist there."""
+    creation = _create_user_statements(account, password) if grants is None else []
+    return [*creation, *grant_statements(missing_privileges(grants or (), tasks, dialect), account)]
 
 
 def set_password_statements(user: str, password: str, *, retain_current: bool) -> list[str]:
@@ -102,7 +119,7 @@ def _alter_all_hosts(user: str, clauses: str) -> list[str]:
         f"SET @statement = (SELECT IF(COUNT(specification) = COUNT(*) AND COUNT(*) > 0,"  # noqa: S608
         f"\n  CONCAT('ALTER USER ', GROUP_CONCAT(specification)), {refusal})"
         f"\n  FROM (SELECT {specification} AS specification"
-        f"\n  FROM mysql.user WHERE HEX(User) = {literal(user.encode().hex().upper())}) accounts)",
+        f"\n  FROM mysql.user WHERE {user_condition(user)}) accounts)",
         _PERMIT_HASHES,
         *_RUN,
     ]

@@ -1,4 +1,4 @@
-"""The privileges that primacy's two accounts need, and those that an account lacks according to `SHOW GRANTS`. Pure.
+"""The privileges that primacy's accounts need, and those that an account lacks according to `SHOW GRANTS`. Pure.
 
 This is the one source for `primacy preflight`, the documentation, the Compose files and the test servers.
 """
@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from enum import Enum
 from typing import Final
 
-from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.dialect import account as quoted_account
 
 INSERT_PLUGIN: Final = "INSERT ON mysql.plugin"
@@ -35,6 +35,8 @@ class Task(Enum):
     RELAX_FLUSHING = "let a candidate apply its backlog without a flush at each commit"
     OPEN_MEMORY_TABLES = "keep a restarted replica from logging a TRUNCATE of its `MEMORY` tables"
     REPLICATE = "let a former primary replicate from the new one"
+    DONATE = "read the files of a server for a copy"
+    ADMIT_HOSTS = "create primacy's accounts for the addresses of new nodes and servers"
 
 
 READER_TASKS: Final = (Task.PROBE, Task.LIST_EVENTS)
@@ -50,6 +52,7 @@ INSTALLED_TASKS: Final = (*RECOVERY_TASKS, *COMMAND_TASKS, Task.RELAX_FLUSHING, 
 is replicated, and would stop a replica of another series: 8.4 refuses `SET_USER_ID` of 8.0.
 """
 
+_GRANT_OPTION: Final = "GRANT OPTION"
 _GLOBAL: Final = re.compile(r"^GRANT (?P<privileges>.+?) ON \*\.\* TO ", re.IGNORECASE)
 _INSERT_PLUGIN: Final = re.compile(
     r"^GRANT (.+, )?(INSERT|ALL PRIVILEGES)(, .+)? ON (\*\.\*|`mysql`\.(\*|`plugin`)) TO ", re.IGNORECASE
@@ -76,6 +79,7 @@ def _mysql_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
         Task.EXPORT: ("SELECT", "REPLICATION CLIENT", "REPLICATION SLAVE"),
         Task.INSTALL_PLUGINS: (INSERT_PLUGIN,),
         Task.REPLICATE: ("REPLICATION SLAVE",),
+        Task.ADMIT_HOSTS: ("CREATE USER", _GRANT_OPTION),
     }
     if not dialect.divides_super:
         return {**common, Task.RECOVER: ("RELOAD", "SUPER"), Task.PURGE: ("SUPER",)}
@@ -88,6 +92,7 @@ def _mysql_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
         Task.INJECT_TAGGED: ("TRANSACTION_GTID_TAG",) if dialect.tags_gtids else (),
         Task.PURGE: ("BINLOG_ADMIN",),
         Task.CLONE: ("CLONE_ADMIN", "BACKUP_ADMIN"),
+        Task.DONATE: ("BACKUP_ADMIN",),
     }
 
 
@@ -105,6 +110,8 @@ def _mariadb_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
         Task.RELAX_FLUSHING: ("BINLOG ADMIN",),  # For `sync_binlog`.
         Task.OPEN_MEMORY_TABLES: ("BINLOG ADMIN",),  # For `sql_log_bin`.
         Task.REPLICATE: ("REPLICATION SLAVE",),
+        Task.DONATE: ("RELOAD", "PROCESS", "LOCK TABLES", "BINLOG MONITOR"),
+        Task.ADMIT_HOSTS: ("CREATE USER", "LOCK TABLES", _GRANT_OPTION),  # It can grant only what it has.
     }
 
 
@@ -118,6 +125,8 @@ def missing_privileges(grants: Sequence[str], tasks: Iterable[Task], dialect: Di
     held = {_SYNONYMS.get(name, name) for name in names}
     if "ALL PRIVILEGES" in held:
         return ()
+    if any(_GLOBAL.match(grant) and f" WITH {_GRANT_OPTION}" in grant for grant in grants):
+        held.add(_GRANT_OPTION)
     if "SUPER" in held and dialect.super_covers_parts:
         held |= _PARTS_OF_SUPER
     if may_install_plugins(grants):
@@ -135,9 +144,16 @@ def has_role(grants: Sequence[str]) -> bool:
     return any(" ON " not in grant.upper() for grant in grants)
 
 
+def user_condition(user: str) -> str:
+    """Return the condition for the rows of a user in `mysql.user`, whatever the collation of that table is."""
+    return f"HEX(User) = {literal(user.encode().hex().upper())}"
+
+
 def grant_statement(privileges: Sequence[str], account: str) -> str:
     """Return the statement that grants global privileges to an account, given as `CURRENT_USER()` returns it."""
-    return f"GRANT {', '.join(privileges)} ON *.* TO {quoted_account(account)}"
+    names = ", ".join(privilege for privilege in privileges if privilege != _GRANT_OPTION) or "USAGE"
+    option = f" WITH {_GRANT_OPTION}" if _GRANT_OPTION in privileges else ""
+    return f"GRANT {names} ON *.* TO {quoted_account(account)}{option}"
 
 
 def grant_statements(privileges: Sequence[str], account: str) -> tuple[str, ...]:

@@ -8,7 +8,7 @@ that has a `bind_address`, and a login through it comes from 127.0.0.1, which an
 from __future__ import annotations
 
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any, Final
@@ -73,6 +73,24 @@ def address_towards(hosts: Sequence[str]) -> str:
             return address
         local_addresses.append(address)
     return (any(map(_is_own_name, hosts)) and _default_address()) or local_addresses[0]
+
+
+def addresses_of(hosts: Iterable[str]) -> list[str]:
+    """Return the IP addresses of some hosts; none for a name that cannot be resolved. It may hang."""
+    addresses = []
+    for host in hosts:
+        with suppress(OSError):
+            addresses += [str(record[4][0]) for record in RESOLVER.look_up(host)]
+    return addresses
+
+
+def source_addresses(remotes: Iterable[str]) -> list[str]:
+    """Return the addresses from which this host connects to some IP addresses; none for one without a route."""
+    addresses = []
+    for remote in remotes:
+        with suppress(OSError):
+            addresses.append(_source_address(remote))
+    return addresses
 
 
 def is_own_host(host: str) -> bool:

@@ -549,6 +549,7 @@ async def test_discover_shows_the_same_result_once() -> None:
         done = await ask(node, "discover", P, R)
 
     assert (done.code, done.out.count("2 instances are now monitored")) == (0, 1)
+    assert done.err.count("a round trip for each commit") == 1
 
 
 async def test_discover_tells_every_member_and_exits_with_5_when_one_did_not_hear() -> None:

@@ -95,7 +95,8 @@ async def test_init_creates_the_accounts_and_each_mistake_changes_nothing(
     await eventually(has_agent, within=120, message=host.logs)
     assert await position_of(primary) == position, "a repeated command has written to the server"
     assert (await host.json("cluster", "primaries"))["primaries"][0]["alias"] == "shop"
-    expected = {ServerSettings(server.port, allow_option_file=True) for server in fleet}
+    copies = flavor is Flavor.MARIADB
+    expected = {ServerSettings(server.port, allow_copy=copies, allow_option_file=True) for server in fleet}
     assert set(read_settings(agent_file).servers) == expected
     report = (await host.run("preflight", "shop", "--output", "json")).out
     assert not [check for check in ("recovery-grants", "probe-grants", "rejoin-account") if check in report], report
@@ -141,5 +142,28 @@ async def test_agent_is_set_up_before_the_accounts_exist(hosts: Hosts, lab: Lab)
     done = await host.run(*init)
 
     assert "Create the MySQL accounts" in done.out, done
-    assert read_settings(agent_file).servers == (ServerSettings(fleet.primary.port),)
+    assert read_settings(agent_file).servers == (
+        ServerSettings(fleet.primary.port, allow_copy=True, allow_option_file=True),
+    )
     assert "has not found the primary" in (await host.run(*init, "--cluster", "shop")).err
+
+
+async def test_script_gets_the_accounts_by_default_or_learns_why_not(hosts: Hosts, lab: Lab) -> None:
+    fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+
+    async def init(seed: LabInstance) -> str:
+        host = hosts.new("db-a")
+        host.configure(_OWN_USERS)
+        done = await host.run("init", "--seed", seed.endpoint, "--admin-user", "local", *host.options)
+        assert done.code == 0, done
+        assert done.out.index("a round trip for each commit") < done.out.index("Wrote ")
+        return done.out
+
+    assert "not created: local cannot log in through the socket" in await init(fleet.primary)
+    await fleet.primary.execute("CREATE USER local@localhost", "GRANT ALL ON *.* TO local@localhost WITH GRANT OPTION")
+    await fleet.caught_up()
+    assert f"not created: {fleet['r'].endpoint} is a replica" in await init(fleet["r"])
+    assert not await fleet["r"].query("SELECT 1 FROM mysql.user WHERE User = 'own'")
+    assert "Created the accounts own_reader, own, primacy_replication, primacy_clone" in await init(fleet.primary)
+    rows = await fleet.primary.query("SELECT Host FROM mysql.user WHERE User REGEXP '^own|^primacy_(repl|clone)'")
+    assert [row["Host"] for row in rows] == ["127.0.0.1"] * 4

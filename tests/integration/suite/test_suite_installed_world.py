@@ -105,7 +105,8 @@ async def test_replication_account_for_the_replicas_alone_is_reported_with_its_g
         statements = await eventually(printed_statements, within=90)
         assert "could not rejoin" in " ".join((await world.command("status")).out.split())
 
-        await primary.sql(*(statement.replace("PASSWORD", account.password) for statement in statements))
+        await primary.sql(*(statement.replace("'PASSWORD'", f"'{account.password}'") for statement in statements))
+        assert f"'{account.password}'" not in str(await primary.sql("SHOW BINLOG EVENTS"))
         await await_health(world)
         await world.require(f"switchover {CLUSTER} --to {replica}")
         await await_health(world)

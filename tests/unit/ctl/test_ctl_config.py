@@ -6,6 +6,7 @@ import json
 import re
 import textwrap
 import tomllib
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -128,11 +129,10 @@ def test_init_uses_drop_ins_without_copying_them(tmp_path: Path, monkeypatch: py
     write_drop_in(tmp_path, "all.toml", 'data_dir = "data"\nsite = "dc1"\n[mysql]\nuser = "failover"')
     files = NodeFiles.of(None)
     files.create_directories()
+    accounts = [replace(account, hosts=["10.%"]) for account in files.accounts()]
     with pytest.raises(CtlError, match="sets site = dc1, not dc2"):
-        files.prepare_first(
-            NodeIdentity("a", "dc2", NodeAddress("127.0.0.1")), ["db1:3306"], files.accounts("", None), "%"
-        )
-    files.prepare_first(NodeIdentity("a", "dc1", NodeAddress("127.0.0.1")), ["db1:3306"], files.accounts("", None), "%")
+        files.prepare_first(NodeIdentity("a", "dc2", NodeAddress("127.0.0.1")), ["db1:3306"], accounts)
+    files.prepare_first(NodeIdentity("a", "dc1", NodeAddress("127.0.0.1")), ["db1:3306"], accounts)
     assert files.data_dir == tmp_path / "data"
     assert "failover" in files.accounts_file.read_text()
     assert "user" not in tomllib.loads(files.pending_file.read_text())["mysql"]
@@ -207,9 +207,9 @@ def test_show_has_the_origin_of_each_value_and_no_secret(
     assert "hunter2" not in printed
 
 
-def test_there_are_at_most_73_settings() -> None:
+def test_there_are_at_most_78_settings() -> None:
     """Each key that the file or a variable can set counts; a list, such as that of hooks, counts once."""
-    assert len(SETTINGS) <= 73
+    assert len(SETTINGS) <= 78
 
 
 def test_repository_names_only_settings_that_exist() -> None:

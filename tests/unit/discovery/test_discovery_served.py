@@ -153,7 +153,8 @@ async def test_preflight_of_servers_that_tell_nothing_finds_nothing_fine(served:
     ("hosts", "said"),
     [
         pytest.param(["10.%"], "fixer@10.% lacks RELOAD", id="one entry"),
-        pytest.param(["10.%", "%"], "the account fixer of recoveries has 2 entries, not one", id="which of two"),
+        pytest.param(["10.%", "db1"], "the account fixer of recoveries has 2 entries, not one", id="which of two"),
+        pytest.param(["10.2.0.1", "10.1.0.1"], "fixer@10.1.0.1 lacks RELOAD", id="one for each node"),
         pytest.param([], "the account fixer of recoveries has 0 entries, not one", id="none"),
     ],
 )
@@ -162,8 +163,9 @@ async def test_preflight_looks_at_the_account_of_recoveries(served: Served, host
         "SELECT, PROCESS, EVENT, REPLICATION CLIENT, REPLICATION SLAVE, SUPER, SYSTEM_USER, PERSIST_RO_VARIABLES_ADMIN"
     )
     rows = {
-        "SELECT CURRENT_USER() AS account": [{"account": "primacy@%"}],
-        "SHOW GRANTS": [{"g": "GRANT ALL PRIVILEGES ON *.* TO `primacy`@`%`"}],
+        "SELECT CURRENT_USER() AS account": [{"account": "primacy@10.1.0.1"}],
+        "SHOW GRANTS": [{"g": "GRANT ALL PRIVILEGES ON *.* TO `primacy`@`10.1.0.1`"}],
+        "SHOW GRANTS FOR 'fixer'@'10.1.0.1'": [{"g": f"GRANT {may} ON *.* TO `fixer`@`10.1.0.1`"}],
         "SELECT Host AS host FROM mysql.user WHERE User = 'fixer'": [{"host": host} for host in hosts],
         "SHOW GRANTS FOR 'fixer'@'10.%'": [{"g": f"GRANT {may} ON *.* TO `fixer`@`10.%`"}],
     }

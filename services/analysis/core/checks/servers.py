@@ -321,10 +321,13 @@ def _unfenced_accounts(subject: Subject) -> Verdict:
     server = subject.server
     if server.exempt_accounts is None:
         return subject.unread(EXEMPT)
-    expected = {server.probes.name, server.recoveries.name, *_LOCAL_ADMINISTRATORS}
+    own_users = {account.name.partition("@")[0] for account in (server.probes, server.recoveries)}
+    expected = set(_LOCAL_ADMINISTRATORS)
     if not subject.is_primary and subject.primary is not None:  # Replicated accounts are reported once.
         expected.update(subject.primary.exempt_accounts or ())
-    accounts = [account for account in server.exempt_accounts if account not in expected]
+    accounts = [
+        name for name in server.exempt_accounts if name not in expected and name.partition("@")[0] not in own_users
+    ]
     if not accounts:
         return None
     return Fault(

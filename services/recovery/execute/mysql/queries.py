@@ -348,7 +348,7 @@ _BINDS_ALL: Final = (
 )
 _ACCOUNTS: Final = (
     "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges WHERE PRIVILEGE_TYPE = {privilege}"
-    " AND GRANTEE <> CONCAT('''', REPLACE(CURRENT_USER(), '@', '''@'''), '''') ORDER BY GRANTEE"
+    " AND SUBSTRING_INDEX(GRANTEE, '@', 1) <> QUOTE(SUBSTRING_INDEX(CURRENT_USER(), '@', 1)) ORDER BY GRANTEE"
 )
 _PRIVILEGED_CLIENTS: Final = (
     "SELECT DISTINCT CONCAT(user, '@', SUBSTRING_INDEX(host, ':', 1)) AS client FROM information_schema.processlist"

@@ -31,8 +31,8 @@
           vars:
             primacy_invite_options: [--agent, "{{ primacy_agent_names | join(',') }}"]
             primacy_command: [agent, join]
-            # Without these, `agent join` keeps a permission that the inventory no longer gives. The last option wins.
-            primacy_command_options: "{{ ['--no-allow-copy', '--no-allow-option-file'] + primacy_agent_options }}"
+            # Without this, `agent join` keeps a permission that the inventory no longer gives. The last option wins.
+            primacy_command_options: "{{ ['--no-allow-copy'] + primacy_agent_options }}"
 
         - name: Record the agent
           ansible.builtin.import_tasks: record.yml

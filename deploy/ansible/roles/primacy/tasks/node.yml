@@ -40,7 +40,7 @@
           ansible.builtin.command:
             argv: >-
               {{ ['primacy', 'init', '--site', primacy_site, '--seed', primacy_seeds | join(',')]
-                 + (['--create-accounts'] if primacy_create_accounts else [])
+                 + ['--create-accounts' if primacy_create_accounts else '--no-create-accounts']
                  + (['--cluster', primacy_cluster] if primacy_cluster and primacy_create_accounts else [])
                  + primacy_init_options }}
           no_log: true # It prints tokens.
