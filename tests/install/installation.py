@@ -33,7 +33,7 @@ PAGE: Final = "how-to/install.md"
 _ROUTER: Final = "app1"
 _KEPT_SANDBOX: Final = "/etc/systemd/system/primacy-agent.service.d"
 """It belongs to `agent.toml`, which a removal keeps too."""
-_MAX_HOSTS, _MAX_COMMANDS = 4, 12
+_MAX_HOSTS, _MAX_COMMANDS = 4, 10
 _TOKEN: Final = re.compile(r"primacy_(?:join|router|agent)_[\w-]+")
 
 
@@ -146,7 +146,11 @@ class Installation:
         await self.healthy(self.nodes[-1])
         for server in self.servers:
             await until_success(server.machine, "journalctl --unit primacy-agent --grep agent.process_found")
-        await self.require_all_writes()
+        primary = await self.require_all_writes()
+        (semi_sync,) = await primary.sql("SHOW GLOBAL STATUS WHERE Variable_name REGEXP 'sync_(master|source)_status'")
+        assert semi_sync["Value"] == "ON", semi_sync
+        accounts = await primary.sql("SELECT User, Host FROM mysql.user WHERE User LIKE 'primacy%'")
+        assert {row["Host"] for row in accounts} == {node.host.address for node in self.nodes}, accounts
         commands = self.commands_of(PAGE)
         hosts = {command.host for command in commands}
         assert len(hosts) <= _MAX_HOSTS, hosts

@@ -21,23 +21,12 @@ from services.shared.runtime.security.enrollment import Invitation
 from tests.install.installation import PAGE, Installation, Layout, print_figures, stock_cluster
 from tests.install.machine import Machine, until_success
 
-_SSH: Final = ("openssh-server", "sudo")
-LAYOUT: Final = Layout("pair", Flavor.MARIADB, ("db1", "db2", "node3"), {"db4": address("dc1", 14)}, _SSH)
+LAYOUT: Final = Layout("pair", Flavor.MARIADB, ("db1", "db2", "node3"), {"db4": address("dc1", 14)})
 _OPTION_FILE: Final = "etc/mysql/mariadb.conf.d/90-own.cnf"
 _RAFT_PORT: Final = 14055
 _FILES: Final = "find /etc/primacy* /var/lib/primacy* -printf '%p %s\\n'"
 _AGENT_LOG: Final = "journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID primacy-agent)"
 """Prints what the agent has logged since its last start."""
-
-
-async def _allow_ssh(installation: Installation) -> None:
-    """Let root on the first host log in to each database host, which the page requires of them."""
-    machines = [server.machine for server in installation.servers]
-    await asyncio.gather(*(machine.run(f"apt install --yes {' '.join(_SSH)}; mkdir -p .ssh") for machine in machines))
-    await machines[0].run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")
-    key = await machines[0].run("echo StrictHostKeyChecking accept-new >.ssh/config; cat .ssh/id_ed25519.pub")
-    for machine in machines:
-        await machine.run(f"echo '{key.strip()}' >.ssh/authorized_keys")
 
 
 async def _install(installation: Installation) -> dict[str, object]:
@@ -55,7 +44,7 @@ async def _make_mistakes(installation: Installation, join: str) -> None:
     machine, token = replica.machine, installation.tokens[0]
 
     async def refused(expected: str, token: str = token) -> None:
-        error = await machine.run(f"! {join.replace('TOKEN', token)} --agent 2>&1 >/dev/null")
+        error = await machine.run(f"! {join.replace('TOKEN', token)} 2>&1 >/dev/null")
         installation.report(error.strip())
         assert expected in error, error
         assert len(error.splitlines()) == 1, error
@@ -128,7 +117,6 @@ async def _reboot_with_and_without_socket(node: Machine, server: Machine) -> Non
 
 async def _main(first: Path, second: Path) -> None:
     async with stock_cluster(LAYOUT, first) as installation:
-        await _allow_ssh(installation)
         figures = await _install(installation) | await installation.cut_power()
         await _add_server(installation)
         await _upgrade_agent(installation, second)
