@@ -28,6 +28,7 @@ from services.recovery.core.model.hooks import Hooks
 from services.recovery.execute.accounts import Credentials, ReplicationAccount, UpstreamPasswords
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.mysql.admission import HostAdmission
+from services.recovery.execute.mysql.claims import GroupClaims
 from services.recovery.execute.mysql.logins import LoginChecks
 from services.recovery.execute.mysql.provision import provision
 from services.recovery.execute.mysql.upstream_logins import UpstreamLogins
@@ -165,7 +166,12 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
 
     def reach(node_state: NodeState, keys: KeyPins) -> ExecutorSettings:
         connection = replace(inputs.reach.connection, pins=keys)
-        return replace(inputs.reach, connection=connection, servers=lambda: node_state.snapshot)
+        return replace(
+            inputs.reach,
+            connection=connection,
+            servers=lambda: node_state.snapshot,
+            store_ids=lambda: node_state.store_ids,
+        )
 
     @contextmanager
     def open_executor(node_state: NodeState, keys: KeyPins) -> Iterator[Executor]:
@@ -199,6 +205,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
         proxysql_account=inputs.proxysql,
         check_host=HostChecks(settings, inputs.hooks, inputs.store_dirs),
         trust=lambda: trust.state,
+        keep_claims=lambda node, keys, notice: GroupClaims(node, reach(node.state, keys).connection, notice).run(),
         admission=admission if settings.managed_accounts else None,
     )
     async with assemble(settings, ports) as recovery:

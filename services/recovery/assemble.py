@@ -141,6 +141,8 @@ class RecoveryPorts:
         targets: Returns the targets of notifications that are configured now.
         check_host: Returns the problems of this node's disk, files and hook receivers; blocks. None: it has no host.
         trust: Returns the trust of the group, whose keys agents get; None = it is not known.
+        keep_claims: Claims servers for this group until cancelled, and calls its last argument when another group has
+            appeared or gone. None: there are no other groups.
         admission: Returns what admits new hosts, given a function for the endpoints of all nodes; None = nothing does.
     """
 
@@ -160,6 +162,7 @@ class RecoveryPorts:
     proxysql_account: ProxysqlAccount
     check_host: Callable[[], Sequence[Condition]] | None = None
     trust: Callable[[], TrustState | None] = lambda: None
+    keep_claims: Callable[[RecoveryNode, KeyPins, Callable[[], None]], Awaitable[None]] | None = None
     admission: Callable[[RecoveryNode, KeyPins, Callable[[], Sequence[str]]], Admission] | None = None
 
 
@@ -355,6 +358,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
                     apart(Drills(app, planned_work, health.clusters).run),
                     apart(verifier.run),
                     apart(hook_checks.run),
+                    *([apart(partial(ports.keep_claims, node, keys, take_note))] if ports.keep_claims else ()),
                     *([apart(admission.run)] if admission else ()),
                     report_health(ports.set_serving, feeds, changed),
                     feeds.run(),

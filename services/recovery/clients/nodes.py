@@ -33,6 +33,7 @@ from services.recovery.clients.feeds import Feeds
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.model.hooks import HookPoint, Hooks, RunProgram
 from services.recovery.health import group, reach
+from services.recovery.health.readiness import report_other_group
 from services.recovery.ports import RouterPort
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.clock import from_wall, monotonic_s, until_tick_s, utc_now, wall_clock_step
@@ -249,7 +250,10 @@ class GroupWatch:
             reach=self._reach,
             has_fencing_hook=bool(node.side_effects.hooks.at(HookPoint.FENCE)),
             checked_cluster_ids=self._logins.checked,
-            login_problems=self._logins.problems,
+            login_problems={
+                **self._logins.problems,
+                **{cluster_id: report_other_group(other) for cluster_id, other in node.state.other_groups.items()},
+            },
             routers=[report for port in self._routers for report in port.reports()],
             problems=[
                 *(group.report_service_down(node.name, service) for service in self._feeds.services_down),
@@ -328,6 +332,9 @@ class GroupWatch:
         if status is not None:
             self._members = [member for member in status.members if member.member_id != status.member.member_id]
             self._may_lead = group.may_lead(self._node.name, status)
+            store_ids = {member.member_id: member.incarnation for member in status.members if member.incarnation}
+            self._node.state.store_ids |= frozenset(store_ids.values())
+            self._node.state.store_id = store_ids.get(status.member.member_id, "")
 
     async def read_reports(self) -> None:
         await asyncio.gather(*map(self._read_report, self._members))

@@ -71,6 +71,14 @@ class Policies:
 
     def policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> Policy:
         """Return the policy of a cluster, or of an instance of it; without both, of all clusters."""
+        policy = self.declared_policy(cluster_id, instance)
+        if (other := self._node_state.other_groups.get(cluster_id)) is None:
+            return policy
+        sources = {name: source for name, source in policy.sources.items() if name != "mode"}
+        return replace(policy, mode=Mode.OBSERVE, sources=sources, other_group=str(other))
+
+    def declared_policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> Policy:
+        """Return the policy that applies unless another group acts on the cluster."""
         registry, scope = self._node_state.registry, (cluster_id, instance)
         if registry is not self._cache_of:
             self._cache, self._cache_of = {}, registry

@@ -31,6 +31,7 @@ from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.safety.degradation import compute_stall_time
 from services.recovery.core.safety.loss import choose_previous_reading, with_actual_loss
+from services.recovery.core.safety.other_groups import OtherGroup
 from services.recovery.core.servers.option_files import OptionFile
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, Pause
 from services.shared.registry.items import Registry, Scope, holds_at
@@ -100,6 +101,12 @@ class NodeState:
 
     This must be remembered, because on MariaDB any later `SET` hides the startup value.
     """
+    store_id: str = ""
+    """The UUID of this node's consensus store; empty until the group has recorded it."""
+    store_ids: frozenset[str] = frozenset()
+    """Those of all members, also of members that were removed since this process started. Any thread may read it."""
+    other_groups: dict[str, OtherGroup] = field(default_factory=dict)
+    """By cluster ID, the other primacy group that acts on it. Only the leader looks for them."""
     problem_times: dict[str, datetime] = field(default_factory=dict)
     publications: int = 0
     judgements: int = 0
@@ -180,6 +187,14 @@ class NodeState:
             del self.option_files[server]
         else:
             self.option_files[server] = file
+
+    def note_other_group(self, cluster_id: str, other: OtherGroup | None) -> None:
+        """Keep which other group acts on a cluster; None: none does."""
+        if other is None:
+            del self.other_groups[cluster_id]
+        else:
+            self.other_groups[cluster_id] = other
+        self._note_gates([Scope(cluster_id)])
 
     def has_shared_backend(self, cluster_id: str) -> bool:
         """Return whether a server of this cluster is the shared backend of the consensus group."""

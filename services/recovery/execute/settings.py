@@ -59,6 +59,7 @@ class ExecutorSettings:
         fence_timeout: Longest time for a failed primary to accept a connection.
         server_threads: Threads for replicas and new primaries.
         fence_threads: Threads for failed primaries.
+        store_ids: Returns `NodeState.store_ids`, by which a session tells the claims of this group from others.
     """
 
     connection: ConnectionSettings
@@ -68,4 +69,5 @@ class ExecutorSettings:
     fence_threads: int = 4
     credentials: Credentials = field(default_factory=Credentials)
     servers: Callable[[], TopologySnapshot] = TopologySnapshot
+    store_ids: Callable[[], frozenset[str]] = frozenset
     export_dir: Path = Path("exports")

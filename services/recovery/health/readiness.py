@@ -33,6 +33,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
+from services.recovery.core.safety.other_groups import END_OTHER_GROUP, OtherGroup
 from services.recovery.core.safety.startup_options import STARTS_WRITABLE, is_ended_by_restart
 from services.recovery.core.servers.option_files import advise_rolling_restart
 from services.recovery.health.group import report_not_ready
@@ -210,6 +211,8 @@ def assess_failover_readiness(
         dry_run: None if the cluster has no valid dry run.
     """
     members, problems, proof = cluster.servers, list(refusals), ""
+    if policy.other_group:  # `report_other_group` has the cause of that mode.
+        problems = [problem for problem in problems if problem.reason != BlockerKind.POLICY.value]
     accepted = _why_failover_is_off(primary, policy)
     if primary is not None and is_group_member(primary):
         proof = "its Galera cluster or replication group replaces a failed member by itself"
@@ -262,7 +265,7 @@ def find_overdue_drains(work: PlannedWork, now: datetime) -> Iterator[Condition]
 
 def _why_failover_is_off(primary: Instance | None, policy: Policy) -> str:
     """Return how an operator has excluded a primary from automatic failovers, or "" if it is not excluded."""
-    if policy.mode is not Mode.ACT:
+    if policy.mode is not Mode.ACT and not policy.other_group:
         return f"the policy's mode is {policy.mode.value}"
     if primary is not None and primary.downtime is not None:
         return f"downtime by {primary.downtime.owner}"
@@ -365,6 +368,11 @@ def report_wrong_password(node: str, server: InstanceKey, user: str, file: Path)
     return report_not_ready(
         "password-wrong", evidence, f"put the current password of {user} into the password file on {node}", server
     )
+
+
+def report_other_group(other: OtherGroup) -> Condition:
+    evidence = f"another primacy group acts on this cluster (the session of {other}), so this group only observes it"
+    return report_not_ready("other-group", evidence, END_OTHER_GROUP)
 
 
 def report_changed_key(node: str, server: InstanceKey) -> Condition:

@@ -89,6 +89,7 @@ class Policy:
     Attributes:
         sources: The stored policy that sets a field, by the field's name. Other fields have their defaults.
         is_shared_backend: The cluster holds the shared backend of the consensus group, so its mode is `observe`.
+        other_group: The session of another group that acts on the cluster, so its mode is `observe`; empty = none.
         has_default_durability: No policy sets a durability or a loss rule, so the cluster is meant to be strict.
             `durability` is None until primacy has tried that on the servers, and has enabled it.
     """
@@ -151,6 +152,7 @@ class Policy:
 
     sources: Mapping[str, pb.Policy] = field(default_factory=dict, compare=False, repr=False)
     is_shared_backend: bool = False
+    other_group: str = ""
     has_default_durability: bool = False
 
     @property
@@ -199,6 +201,8 @@ class Policy:
         """Return where the value of a field comes from, as part of a sentence."""
         if name == "mode" and self.is_shared_backend:
             return "the rule that primacy never changes its own shared backend"
+        if name == "mode" and self.other_group:
+            return f"the rule that only one group acts: another primacy group has the session of {self.other_group}"
         source = self.sources.get(name)
         return "the default" if source is None else f"the policy of {Scope.of(source)}, set by {author(source.written)}"
 
@@ -229,7 +233,7 @@ _MAX_TIMEOUT: Final = timedelta(days=366)
 policy_to_proto, _from_proto = mapping(
     Policy,
     pb.Policy,
-    names={"sources": "", "is_shared_backend": "", "has_default_durability": ""},
+    names={"sources": "", "is_shared_backend": "", "other_group": "", "has_default_durability": ""},
     without=("fleet", "cluster_id", "instance", "expire_time", "written", "etag"),
 )
 

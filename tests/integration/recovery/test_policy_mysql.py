@@ -85,7 +85,9 @@ async def test_observe_and_advise_send_no_changing_statement_whoever_asks(tmp_pa
 
             await suite.settled(fleet)
             cluster_id = (await node.primaries())[fleet.primary.endpoint].cluster_id
+            claimed = "SELECT 1 FROM DUAL WHERE IS_USED_LOCK('primacy.group')"  # In the mode `act`, it takes a lock.
             for each in replicas:
+                await eventually(lambda each=each: each.query(claimed), within=30)
                 await watch_statements(each)
             await set_mode(node, cluster_id, MODES.MODE_ADVISE)
             await watch_statements(fleet["p"])

@@ -26,6 +26,7 @@ from services.recovery.core.model.errors import DeclarationRefused, RecoveryForb
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.safety.other_groups import END_OTHER_GROUP
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import Registry, Scope, author, end_of, moment
@@ -180,6 +181,8 @@ def advise_allowing_changes(policy: Policy, registry: Registry) -> Advice:
     """Return advice on setting the policy's mode to `act`, which allows primacy to change servers."""
     if policy.is_shared_backend:
         return by_hand("move the shared backend to a database that primacy does not manage")
+    if policy.other_group:
+        return END_OTHER_GROUP
     if (scope := policy.scope_of("mode")) is None:
         return by_hand("start the node with recovery.policy = act (`primacy up --policy act`) to allow recoveries")
     request = advised.set_policy(scope, _get_scope_name(scope, registry) or "fleet", mode=Mode.ACT)

@@ -122,7 +122,13 @@ class MysqlAdapter:
     ) -> MysqlSession:
         settings = self._settings
         return MysqlSession(
-            key, connection or settings.connection, token, settings.servers, retry, settings.credentials
+            key,
+            connection or settings.connection,
+            token,
+            settings.servers,
+            retry,
+            settings.credentials,
+            settings.store_ids,
         )
 
     def threads(self, name: str, most: int, started: int = 0) -> TaskThreads:

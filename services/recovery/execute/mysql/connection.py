@@ -23,6 +23,7 @@ from services.recovery.core.model.operations import (
     StartReplica,
 )
 from services.recovery.execute.accounts import Credentials
+from services.recovery.execute.mysql.claim_locks import build_foreign_holder, identify_group
 from services.recovery.execute.session import READ_TIMEOUT, Ahead, LockAttempt, Session
 from services.recovery.execute.waiting import RetryPolicy
 from services.shared.mysql.connect import Answer, ConnectionSettings, MysqlConnection, rows_of
@@ -70,9 +71,11 @@ class SqlSession(Session):
         servers: Callable[[], TopologySnapshot] = TopologySnapshot,
         retry: RetryPolicy | None = None,
         credentials: Credentials | None = None,
+        store_ids: Callable[[], frozenset[str]] = frozenset,
     ) -> None:
         super().__init__(key, token, servers, retry)
         self.credentials = credentials or Credentials()
+        self._store_ids = store_ids
         self._settings = replace(settings, program_name=program_name(token))
         self._connection = MysqlConnection(key, self._settings)
         self._answers: dict[str, Answer] = {}
@@ -252,18 +255,32 @@ class SqlSession(Session):
 
     def _try_lock(self, *, with_executors: bool = False) -> LockAttempt:
         try:
-            taken, *others = self.query(_TAKE, *([_OTHERS] if with_executors and not self.dialect.mariadb else []))
+            taken, *others = self.query(
+                self._with_claim(_TAKE), *([_OTHERS] if with_executors and not self.dialect.mariadb else [])
+            )
         except StatementFailed as error:  # Without performance_schema, only the holder of the lock is visible.
             if not error.completed:
                 raise
             taken, others = error.completed[0], []
+        self._refuse_other_group(taken[0])
         executors = [(int(row["id"]), token_of(str(row["program"]))) for rows in others for row in rows]
         holder = taken[0]["holder"]
         return LockAttempt(taken[0]["got"] == 1, None if holder is None else int(holder), executors)
 
     def _try_lock_and_read(self, within: timedelta) -> tuple[bool, bool, int]:
-        state = self.query(_LOCK_AND_READ_ONLY, within=within)[0][0]
+        state = self.query(self._with_claim(_LOCK_AND_READ_ONLY), within=within)[0][0]
+        self._refuse_other_group(state)
         return state["got"] == 1, read_only_of(state)[0] is False, int(state["server_id"])
+
+    def _with_claim(self, select: str) -> str:
+        store_ids = self._store_ids()
+        return f"{select}, {build_foreign_holder(store_ids)} AS foreign_holder" if store_ids else select
+
+    def _refuse_other_group(self, row: Row) -> None:
+        """Raise `StatementFailed` if another group has claimed the server. A new leader may not know that yet."""
+        if client := identify_group(self.query, row.get("foreign_holder")):
+            self.close()
+            raise StatementFailed(str(self.key), 0, f"another primacy group acts on it (the session of {client})")
 
     def _wait_for_lock(self) -> bool:
         return bool(self.query(_TAKE_WAITING, within=timedelta(seconds=2))[0][0]["got"] == 1)
