@@ -32,7 +32,8 @@ def recovery_of_finding(
 
     `gates` are the states of the recovery's preconditions, which are kept in its record.
     """
-    failed, now = node.state.snapshot.instances.get(finding.instance), utc_now()
+    snapshot = node.state.snapshot
+    failed, now = snapshot.instances.get(finding.instance), utc_now()
     assert finding.recovery is not None
     return _new(
         node,
@@ -46,7 +47,7 @@ def recovery_of_finding(
         orchestrator_code=finding.kind.orchestrator_code,
         detect_time=finding.detect_time,
         phases=phases_until_start(finding, failed, now),
-        failure_time=estimate_failure_time(failed, finding) if finding.recovery.counts_as_promotion else None,
+        failure_time=estimate_failure_time(failed, finding, snapshot) if finding.recovery.counts_as_promotion else None,
         description=finding.description,
         gates=gates,
     )
@@ -69,7 +70,7 @@ def requested_recovery(
         failed_server_uuid=primary.server_uuid,
         orchestrator_code=finding.kind.orchestrator_code if finding is not None else "",
         detect_time=None,
-        failure_time=estimate_failure_time(primary, finding) if kind.begins_with_freeze else None,
+        failure_time=estimate_failure_time(primary, finding, node.state.snapshot) if kind.begins_with_freeze else None,
         options=options,
         **origin,
     )

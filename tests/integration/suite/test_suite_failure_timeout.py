@@ -14,6 +14,7 @@ from lab.eventually import eventually
 from lab.nodes.outcome import assert_failed_over, ended_recovery, recovery_of, writable
 from lab.nodes.suite import Suite
 from lab.sockets import connects_from
+from lab.writer import Writer
 
 pytestmark = [
     pytest.mark.timeout(240),
@@ -84,3 +85,30 @@ async def test_timeout_and_outage_count_from_the_last_sign_of_life(lab: Lab, tmp
         assert failover.failure_time.ToDatetime(UTC) >= last_write_time
         assert failover.start_time.ToDatetime(UTC) >= last_write_time + timeout
         assert timeout <= failover.outage.ToTimedelta() <= datetime.now(UTC) - last_write_time
+
+
+@pytest.mark.parametrize("stall_s", [1.7, 4.5], ids=["brief", "reported"])
+async def test_outage_includes_the_wait_for_a_stalled_replica(
+    lab: Lab, tmp_path: Path, flavor: Flavor, stall_s: float
+) -> None:
+    word = "master" if flavor is Flavor.MARIADB else "source"
+    options = [f"--rpl-semi-sync-{word}-timeout=86400000"]
+    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True, behind_proxies=True, options=options)
+    primary = fleet.primary
+    async with Suite(fleet, tmp_path, nodes=1, default_timers=True) as suite:
+        await suite.settled(fleet)
+        with Writer([primary], answer_timeout_s=30) as writer:
+            await eventually(lambda: writer.count > 100, within=20)
+            pids = [replica.pid for replica in fleet.replicas]
+            primary.network.spare(lambda client: not connects_from(pids, client, primary.port))
+            await primary.network.hang()
+            stall_time = datetime.now(UTC)
+            await asyncio.sleep(stall_s)
+            primary.kill()
+            primary.network.spare(lambda client: False)
+            await primary.network.cut()
+            failover = await ended_recovery(suite, primary, within=100)
+    error_s = (failover.failure_time.ToDatetime(UTC) - stall_time).total_seconds()
+    print(f"the stated outage begins {error_s:.2f} s after the stall")
+    assert abs(error_s) < 1
+    assert failover.outage.ToTimedelta() > timedelta(seconds=stall_s - 1)

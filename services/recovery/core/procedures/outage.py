@@ -9,6 +9,7 @@ router switches at 1.2 s. The outage is 1.3 s.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -21,23 +22,79 @@ from services.recovery.core.procedures.promotion import get_promotion_wait_count
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.durability import is_acknowledging
 from services.recovery.core.steps.configure import is_enlistment
+from services.shared.mysql.commit_waits import MIN_WAIT_S
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import STALE_AFTER
+from services.shared.topology.server import WaitCause
+from services.shared.topology.snapshot import TopologySnapshot
 
 _MAX_UNCERTAINTY: Final = timedelta(seconds=2)
 """An outage is not recorded if its start is less certain than this. An election usually takes less time."""
+_HALF_PROBE_INTERVAL: Final = timedelta(milliseconds=500)
+"""A semi-sync wait is dated to the last probe before it, and so begins this much later on average."""
 
 
-def estimate_failure_time(primary: Instance | None, finding: Finding | None) -> datetime | None:
+def estimate_failure_time(
+    primary: Instance | None, finding: Finding | None, snapshot: TopologySnapshot
+) -> datetime | None:
     """Return since when a primary has taken no writes, or None if it has not failed.
+
+    Its commits may have stopped before it did. Example: the link to its replicas stalls at 0 s, and mysqld dies at 5 s.
+    Applications have had no commit since 0 s.
+    """
+    if primary is None:
+        return None
+    wait, seen_time = primary.commit_wait, primary.reading.last_seen_time
+    if not primary.reading.has_failed:
+        return None if wait is None else _estimate_wait_start(primary, ()) or wait.begin_time
+    end_time = _estimate_end_time(primary, finding)
+    contact_time = finding.last_contact_time if finding is not None else None
+    if contact_time and seen_time and contact_time - seen_time > _MAX_UNCERTAINTY:
+        return end_time  # Replicas have received from it long after the last probe, so its wait may have ended.
+    wait_start = _estimate_wait_start(primary, snapshot.direct_replicas(primary.key))
+    return min(filter(None, (end_time, wait_start)), default=None)
+
+
+def _estimate_wait_start(primary: Instance, replicas: Sequence[Instance]) -> datetime | None:
+    """Return since when no commit had completed at the last successful probe, or None if nothing shows such a wait."""
+    wait, semi_sync = primary.commit_wait, primary.semi_sync
+    awaits_replica = wait.cause is WaitCause.SEMI_SYNC if wait else _has_unreceived_events(primary, replicas)
+    start_time, noticed_time = semi_sync.wait_start_time, wait.begin_time if wait else primary.reading.last_seen_time
+    # A much older start comes from a count of waiting sessions that has stayed too high; see `SemiSyncWaits`.
+    is_recent = start_time and noticed_time and noticed_time - start_time <= STALE_AFTER
+    if awaits_replica and semi_sync.source_status and start_time and is_recent:
+        return start_time + _HALF_PROBE_INTERVAL
+    if wait is None or wait.cause is WaitCause.UNKNOWN:  # Without a cause, one session may only have been slow.
+        return None
+    return wait.begin_time - timedelta(seconds=MIN_WAIT_S)
+
+
+def _has_unreceived_events(primary: Instance, replicas: Sequence[Instance]) -> bool:
+    """Return whether every semi-sync replica still lacks a part of the log that the primary had at its last probe.
+
+    This proves a wait that was too short to be reported as `commit_wait`.
+    """
+    logged, seen_time = primary.binlog_position, primary.reading.last_seen_time
+    if logged is None or seen_time is None:
+        return False
+    lacks_events = [
+        (replica.reading.last_seen_time or seen_time) > seen_time
+        and channel.read_position is not None
+        and not channel.has_stale_read_position
+        and logged.follows(channel.read_position)
+        for replica in replicas
+        if replica.semi_sync.replica_enabled
+        for channel in replica.channels
+    ]
+    return bool(lacks_events) and all(lacks_events)
+
+
+def _estimate_end_time(primary: Instance, finding: Finding | None) -> datetime | None:
+    """Return when a failed primary has stopped responding.
 
     A crashed process is noticed at once, unless this node was paused. A primary that only stopped responding may have
     failed right after the last contact, which is a reading or an event that a replica received.
     """
-    if primary is None:
-        return None
-    if not primary.reading.has_failed:
-        return primary.commit_wait.begin_time if primary.commit_wait is not None else None
     if finding is not None and finding.last_contact_time is not None:
         return finding.last_contact_time
     seen_time = primary.reading.last_seen_time

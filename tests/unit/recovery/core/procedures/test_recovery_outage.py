@@ -10,12 +10,13 @@ import pytest
 from services.recovery.core.model.operations import SetSemiSync
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.procedures.outage import record_outage
+from services.recovery.core.procedures.outage import estimate_failure_time, record_outage
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.core.steps.repoint import BacklogResult
-from services.shared.topology.server import SemiSync
-from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, primary, replica
+from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.server import CommitWait, SemiSync, WaitCause
+from tests.support.recovery.topologies import CLUSTER, NOW, READ, SEEN, P, cluster_of, primary, replica
 
 SECOND = timedelta(seconds=1)
 
@@ -73,3 +74,31 @@ def test_time_without_a_leader_counts_only_if_no_server_could_commit(
     record_outage(run, commit_delay=timedelta())
 
     assert run.recovery.outage == (outage_s and outage_s * SECOND)
+
+
+@pytest.mark.parametrize(
+    ("cause", "acknowledged_s", "received", "is_replica_read", "start_s"),
+    [
+        pytest.param(None, -1, 900, True, 0, id="commits completed"),
+        pytest.param(None, -1, 800, True, -0.5, id="the replica never got the last ones"),
+        pytest.param(None, -1, 800, False, 0, id="the replica was not read since"),
+        pytest.param(None, -3600, 800, True, 0, id="the count of waiting sessions is stuck"),
+        pytest.param(WaitCause.SEMI_SYNC, -5, 900, True, -4.5, id="the acknowledgements were lost"),
+        pytest.param(WaitCause.DISK_FULL, 0, 900, True, -3, id="its disk was full"),
+        pytest.param(WaitCause.UNKNOWN, 0, 900, True, 0, id="one session was slow"),
+    ],
+)
+def test_outage_begins_with_a_wait_that_preceded_the_crash(cause, acknowledged_s, received, is_replica_read, start_s):
+    crashed = primary(
+        binlog_position=BinlogPosition("log.000001", 900),
+        semi_sync=SemiSync(source_enabled=True, source_status=True, wait_start_time=SEEN + acknowledged_s * SECOND),
+        commit_wait=cause and CommitWait(SEEN - SECOND, cause),
+    )
+    survivor = replica(
+        "a",
+        semi_sync=SemiSync(replica_enabled=True),
+        read_position=BinlogPosition("log.000001", received),
+        reading=replace(READ, last_seen_time=NOW if is_replica_read else SEEN - SECOND),
+    )
+
+    assert estimate_failure_time(crashed, None, cluster_of(crashed, survivor).snapshot) == SEEN + start_s * SECOND
