@@ -33,6 +33,15 @@ async def position_of(server: LabInstance) -> str:
     return await server.variable("gtid_binlog_pos" if server.flavor is Flavor.MARIADB else "gtid_executed")
 
 
+async def account_statements_of(server: LabInstance) -> list[str]:
+    """Return the logged statements about accounts. A running node also logs the trial of the default durability."""
+    log = (await server.query("SHOW BINARY LOGS"))[-1]["Log_name"]
+    events = [str(event["Info"]) for event in await server.query(f"SHOW BINLOG EVENTS IN '{log}'")]
+    statements = [text for text in events if "CREATE USER" in text or "GRANT " in text]
+    assert statements
+    return statements
+
+
 def with_agent_directory(host: Host) -> Path:
     """Keep the agent's files in the directory of a host; return the path of `agent.toml`."""
     file = host.directory / "agent.toml"
@@ -86,14 +95,14 @@ async def test_init_creates_the_accounts_and_each_mistake_changes_nothing(
     await primary.execute("REVOKE ALL PRIVILEGES, GRANT OPTION FROM own_reader@'127.%'", "DROP USER own@'127.%'")
     host.config_file.rename(host.config_file.with_name("primacy.toml.new"))
     assert "Then repeat this command" in (await host.run(*init)).out
-    position = await position_of(primary)
+    statements = await account_statements_of(primary)
     host.start()
 
     async def has_agent() -> bool:
         return "agent" in await host.json(*init)
 
     await eventually(has_agent, within=120, message=host.logs)
-    assert await position_of(primary) == position, "a repeated command has written to the server"
+    assert await account_statements_of(primary) == statements, "a repeated command has written to the server"
     assert (await host.json("cluster", "primaries"))["primaries"][0]["alias"] == "shop"
     copies = flavor is Flavor.MARIADB
     expected = {ServerSettings(server.port, allow_copy=copies, allow_option_file=True) for server in fleet}
