@@ -14,6 +14,7 @@ from the cluster record and the journal. It leaves out IDs, timestamps and codes
 from __future__ import annotations
 
 import math
+import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -44,7 +45,17 @@ from services.recovery.health.verdict import (
     is_accepted_without_failover,
     list_causes,
 )
-from services.shared.advice.advice import NO_ADVICE, Advice, Cost, FreeDisk, StartServer, WaitUntil, by_hand
+from services.shared.advice.advice import (
+    NO_ADVICE,
+    Advice,
+    Cost,
+    FreeDisk,
+    Option,
+    Request,
+    StartServer,
+    WaitUntil,
+    by_hand,
+)
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.advice.login import ROUTER_UNCHECKED, missing_tls_remedy
 from services.shared.registry.items import moment
@@ -61,6 +72,8 @@ _MAX_PROBLEMS: Final = 4
 _DOWN: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 _SECOND_WRITER: Final = (FindingKind.SEVERAL_PRIMARIES.code, FindingKind.UNPUBLISHED_WRITER.code)
 _PREVENT_FAILOVER: Final = ("failover-refused", "no-quorum")
+_LOGIN_REFUSED: Final = ("key-changed", "tls-withdrawn", "login-failed")
+_REPAIRS: Final = (["server", "rebuild"], ["server", "rejoin"], ["server", "read-only"], ["server", "replication"])
 _COOLDOWN: Final = "anti-flapping"
 _EXPIRED: Final = "server-certificate-expired"
 _TRANSIENT: Final = ("no-quorum", "no-primary", "observers", "recovery-open", "router-failing", "router-silent")
@@ -379,7 +392,12 @@ def _classify_outage(
     for cause in causes:
         if cause.type == Condition.TYPE_WRITABLE and cause.status != Condition.STATUS_FALSE:
             clearest = _find_probe_failure(health, cause, causes) or cause
-            sentence = Sentence.WRITES_MAY_FAIL if clearest.instance else Sentence.WRITES_UNKNOWN
+            denied = (
+                str(server.key)
+                for server in facts.cluster.servers
+                if server.reading.failure_kind is FailureKind.ACCESS_DENIED  # That says nothing about applications.
+            )
+            sentence = Sentence.WRITES_UNKNOWN if clearest.instance in ("", *denied) else Sentence.WRITES_MAY_FAIL
             return pb.Story.WRITES_UNKNOWN, sentence(), clearest
         if cause.type == Condition.TYPE_FAILOVER_READY and cause.severity == SEVERITY_CRITICAL:
             return pb.Story.WRITES_MISROUTED, Sentence.WRITES_MISROUTED(), cause
@@ -731,7 +749,32 @@ def _get_server(source: _Source | None) -> str:
 
 def _choose_advice(problem: _Problem, causes: Sequence[Condition], facts: ClusterFacts) -> Advice:
     advice = _get_advice_of_source(problem, causes, facts)
-    return (problem.fallback or advice) if advice in (NO_ADVICE, _WAIT) else advice
+    if advice in (NO_ADVICE, _WAIT):
+        return problem.fallback or advice
+    for refusal in (cause for cause in causes if cause.reason in _LOGIN_REFUSED and cause is not problem.source):
+        advice = _put_login_first(advice, refusal, facts)
+    return advice
+
+
+def _put_login_first(advice: Advice, refusal: Condition, facts: ClusterFacts) -> Advice:
+    """Return advice in which the remedy for a refused login precedes each option that needs that login.
+
+    Example: a former primary was reinstalled, has new keys, and is writable. Its rebuild would fail until its pin is
+    deleted, and so would any other command that makes it read-only.
+    """
+    server = facts.cluster.snapshot.at(InstanceKey.parse(refusal.instance))
+    is_second_writer = server is not None and server.writable and facts.cluster.role_of(server.key) is not Role.PRIMARY
+    remedy, server_argument = advice_from_proto(refusal.advice).steps, shlex.quote(refusal.instance)
+
+    def needs_login(option: Option) -> bool:
+        commands = (step.command.split() for step in option.steps if isinstance(step, Request))
+        return any(
+            (words[:2] in _REPAIRS and server_argument in words) or (is_second_writer and "adopt" in words)
+            for words in commands
+        )
+
+    pairs = zip(advice.options, advice.after(*remedy).options, strict=True)
+    return Advice(tuple(extended if needs_login(option) else option for option, extended in pairs))
 
 
 def _get_advice_of_source(problem: _Problem, causes: Sequence[Condition], facts: ClusterFacts) -> Advice:

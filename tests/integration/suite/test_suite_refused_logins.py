@@ -7,9 +7,14 @@ from pathlib import Path
 import pytest
 
 from lab import Flavor, Lab
+from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, is_read_only, named_shop, suite_of
+from lab.nodes.outcome import assert_failed_over
+from lab.replication import is_replicating
+from lab.supervised import supervised
 from lab.writer import Writer
+from tests.support.server_certificates import delete_keys
 
 pytestmark = pytest.mark.timeout(300)
 FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
@@ -41,8 +46,7 @@ async def test_expired_password_of_the_reader_is_named_and_is_no_outage(flavor: 
             with Writer([fleet.primary], pause_s=0.1):
                 suite.node(1).start()
                 outage = ("writes FAIL", "start mysqld", f"{fleet.primary.endpoint} does not respond")
-                await await_status(operator, "renew the expired password", never=outage)
-                await await_status(operator, "unknown", never=outage)
+                await await_status(operator, "cannot tell", "renew the expired password", never=outage)
                 await fleet.primary.execute(f"ALTER USER {reader.user} IDENTIFIED BY '{reader.password}'")
                 await await_status(operator, "writes work", never=outage)
             assert not await is_read_only(fleet.primary)
@@ -72,3 +76,32 @@ async def test_wrong_password_holds_one_session_under_connection_control(tmp_pat
             await await_status(operator, "Access denied", "mysql.reader_password_file", never=outage)
             await primary.execute(f"ALTER USER {reader.user} IDENTIFIED BY '{reader.password}'")
             await await_status(operator, "writes work")
+
+
+@pytest.mark.mysql
+async def test_advice_ends_the_second_writer_that_a_reinstalled_former_primary_is(tmp_path: Path) -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r1")
+        former, successor = fleet
+        await fleet.primary.execute(*rebuild_grants(fleet.credentials))
+        async with suite_of(fleet, tmp_path) as suite:
+            operator = await named_shop(suite, fleet)
+
+            async def is_pinned() -> bool:
+                return "rsa:" in await operator.run("server key list {p}")
+
+            await eventually(is_pinned, within=30)
+            former.kill()
+            await assert_failed_over(suite, fleet, former)
+            await former.shutdown()
+            delete_keys(former)
+            (former.data / "auto.cnf").unlink()
+            await former.start("--read-only=OFF", "--super-read-only=OFF")
+
+            commands = [f"server key delete {former.endpoint}", f"server rebuild {former.endpoint}"]
+            await await_status(operator, "not safe", *(f"{n}. primacy {line}" for n, line in enumerate(commands, 1)))
+            await operator.run(commands[0])
+            async with supervised(former):
+                await operator.run(f"{commands[1]} --yes", within_s=180)
+            assert (await is_read_only(former), await is_read_only(successor)) == (True, False)
+            await eventually(lambda: is_replicating(former), within=30, message=suite.logs)

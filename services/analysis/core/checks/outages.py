@@ -248,9 +248,7 @@ def refused(view: ClusterView) -> Iterator[Seen]:
     for instance in view.in_order():
         if instance.reading.failure_kind in INCONCLUSIVE_FAILURES and not instance.reading.last_check_valid:
             description, remedy = explain_failed_probe(instance)
-            yield Seen(
-                instance.key, description, by_hand(f"{remedy}; until then primacy may treat a running server as dead")
-            )
+            yield Seen(instance.key, description, by_hand(f"{remedy}; until then primacy does not monitor that server"))
 
 
 def unmonitored(view: ClusterView) -> Iterator[Seen]:
