@@ -78,7 +78,8 @@ class BackgroundTasks:
         self._wall_clock = wall_clock
         self._auto_promote = auto_promote
         # Only the founders of a group start with one entry. They have no earlier release to roll back to.
-        self._version_stable_ns = 0 if self._loop.status().last_index == 1 else version_stable_ns
+        self._is_founder = self._loop.status().last_index == 1
+        self._version_stable_ns = 0 if self._is_founder else version_stable_ns
         self._version_since: tuple[int, int] = (0, 0)
 
     async def run(self) -> None:
@@ -121,7 +122,9 @@ class BackgroundTasks:
                 return
 
     async def _raise_version(self, peer_infos: Mapping[int, PeerInfo]) -> None:
-        spoken = {member_id: known.version for member_id, known in peer_infos.items()}
+        spoken = {member_id: known.version for member_id, known in peer_infos.items() if known.version}
+        if self._is_founder:  # A founder that starts late must not keep a new group on the defaults of an old release.
+            spoken = dict.fromkeys(self._loop.view.configuration.voters, self._app.max_group_version) | spoken
         version, now = newest_common_version(self._loop.view.configuration, spoken), self._loop.read_clock()
         if version != self._version_since[0]:
             self._version_since = version, now

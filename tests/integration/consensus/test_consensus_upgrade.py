@@ -123,3 +123,10 @@ async def test_member_that_is_too_old_is_not_taken_in(tmp_path: Path) -> None:
             return any(member.member_id == 4 and member.kind == pb.MEMBER_KIND_VOTER for member in members)
 
         await eventually(votes, within=60, retry_on=grpc.aio.AioRpcError, message=lambda: late.output[-3000:])
+
+
+async def test_new_group_has_the_newest_version_without_its_last_founder(tmp_path: Path) -> None:
+    async with consensus_group(tmp_path, extra={"max_group_version": NEW}) as group:
+        for member in group.members[:2]:
+            member.start()
+        await speaks(group.members[0], 2)
