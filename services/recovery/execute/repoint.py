@@ -55,7 +55,7 @@ from services.recovery.execute.work import (
     keep_read_lock,
 )
 from services.shared.mysql.errors import MysqlError
-from services.shared.mysql.extra_transactions import Has, compare
+from services.shared.mysql.extra_transactions import Has, compare, without_writer
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -365,7 +365,11 @@ def _errant_gtids(work: Work[RepointCommand]) -> str:
     if present is None:
         return ""
     extra = compare(state, present)  # Nothing is deleted, and the loss of the recovery covers what is unknown.
-    return str(extra.transactions) if isinstance(extra, Has) else ""
+    if not isinstance(extra, Has):
+        return ""
+    # A co-primary has kept receiving, so it may have applied commits that still wait on the new primary.
+    is_receiving = receives(state, present.key)
+    return str(without_writer(extra.transactions, present) if is_receiving else extra.transactions)
 
 
 def _place(work: Work[RepointCommand]) -> None:

@@ -154,7 +154,8 @@ def _may_stay_a_pair(run: Run, old_primary: Instance) -> bool:
     2. db2 is promoted, and acknowledges a later update of that row.
     3. db1 returns. Over the kept channel, its update would overwrite the acknowledged one.
     """
-    if run.policy.is_strict and run.cluster.remembered.strict and run.situation().fenced_gtids is None:
+    is_blocked = run.recovery.kind is RecoveryKind.SWITCHOVER or run.situation().fenced_gtids is not None
+    if run.policy.is_strict and run.cluster.remembered.strict and not is_blocked:
         return False
     may_be_stray = run.successor.key == run.situation().claimed or run.recovery.kind is RecoveryKind.DEAD_PRIMARY
     is_declared = run.successor.server_uuid == run.cluster.partner

@@ -216,6 +216,8 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
         if has_enough and primary.semi_sync.source_enabled is not None:
             yield trial_step(primary)
         return
+    if must_wait and primary.co_primary and primary.replicating:  # A switchover keeps this IO thread as it is.
+        yield _replica_semi_sync_step(primary, SetSemiSync(replica=True))
     if durability is not None:
         yield from (timers_step(server, situation.policy) for server, _ in replicas)
     if is_degraded:
