@@ -36,7 +36,7 @@ def policies(*stored: registry_pb2.Policy) -> dict[Scope, registry_pb2.Policy]:
     return {Scope.of(item): item for item in stored}
 
 
-def test_default_is_to_act_with_availability_first_and_an_hour_between_promotions() -> None:
+def test_default_before_the_upgrade_is_finished_is_to_act_with_availability_first() -> None:
     policy = effective_policy(Registry(), "c1", DB1)
     assert (policy.mode, policy.loss_rule) == (Mode.ACT, LossRule.AVAILABILITY_FIRST)
     assert (policy.fence_required, policy.block_period) == (False, timedelta(hours=1))
