@@ -46,7 +46,9 @@ async def measure_copies(runs: int) -> None:
             "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
             "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
         }
-        suite = await stack.enter_async_context(Suite(fleet, directory / "suite", nodes=1, settings=settings))
+        suite = await stack.enter_async_context(
+            Suite(fleet, directory / "suite", nodes=1, settings=settings, asynchronous=True)
+        )
         await suite.settled(fleet)
         agents = [await stack.enter_async_context(copying_agent(suite, directory / host.name, host)) for host in fleet]
         for size_mb in map(int, (os.environ.get("SIZES_MB") or "100,1000").split(",")):

@@ -10,7 +10,8 @@ Modes: `kill` kills the primary with SIGKILL, `stop` hangs it with SIGSTOP and w
 a replica, back and forth; `positions` is the same where nobody uses GTIDs. `haproxy` is `kill` with a second
 application behind a real HAProxy, `client` with one whose SQLAlchemy engine uses `primacy.client`. `telemetry` is
 `kill`, in turn without telemetry and with traces and metrics sent to an OpenTelemetry receiver on this machine.
-`FLAVOR=mariadb` measures MariaDB. `DURABILITY=strict` sets that policy, and each fault waits until it is in force.
+`FLAVOR=mariadb` measures MariaDB. There is no policy, unless `DURABILITY` sets one. Each fault waits until the
+durability is in force.
 `forwarder` is `kill` with each server behind a TCP forwarder, which accepts connections and then ends them.
 `upstream` is the time until a new primary imports, on both flavours: see `upstream`.
 
@@ -143,6 +144,11 @@ class Setup:
     agent: bool = False
     durability: str = field(default_factory=lambda: os.environ.get("DURABILITY", ""))
 
+    @property
+    def is_asynchronous(self) -> bool:
+        """Whether the case is about servers that cannot have the default durability, or must lose their last writes."""
+        return not self.durability and (self.mode == "positions" or not self.semi_sync)
+
     async def deploy(self, lab: Lab) -> Fleet:
         """Start a fleet."""
         fleet = await lab.deploy(
@@ -262,7 +268,9 @@ async def _measure(setup: Setup, figures: Figures) -> None:
                 await switch_gtid_off(*fleet)
             figures.configuration = {"profile": setup.profile.name, "semi_sync": setup.semi_sync}
             figures.configuration |= await read_configuration(fleet)
-            async with Suite(fleet, Path(directory), settings=settings, default_timers=True) as suite:
+            async with Suite(
+                fleet, Path(directory), asynchronous=setup.is_asynchronous, settings=settings, default_timers=True
+            ) as suite:
                 if setup.durability:
                     figures.configuration["durability"] = setup.durability
                     await suite.set_policy(durability=Durability[setup.durability.upper().replace("-", "_")])
@@ -317,7 +325,7 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
     mode = setup.mode
     await suite.settled(fleet)
     primary, leader = fleet.primary, await suite.leader()
-    if setup.durability:
+    if not setup.is_asynchronous:
         await eventually(lambda: _has_durability_state(leader, primary), within=90, message=suite.logs)
         await assert_conditions(leader, set(), within=90)
     async with AsyncExitStack() as stack:

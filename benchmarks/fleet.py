@@ -175,7 +175,13 @@ async def running_scene(instances: int) -> AsyncIterator[Scene]:
                 settings = {f"PRIMACY_{service.upper()}_METRICS_LISTEN": where for service, where in metrics.items()}
                 settings["PRIMACY_DISCOVERY_HOST_PATTERN"] = CENTER_PATTERN
                 async with Suite(
-                    real, Path(directory), nodes=1, seeds=seeds, settings=settings, default_timers=True
+                    real,
+                    Path(directory),
+                    nodes=1,
+                    asynchronous=True,
+                    seeds=seeds,
+                    settings=settings,
+                    default_timers=True,
                 ) as suite:
                     count = sum(map(len, clusters)) + len(real) + len(early)
                     facts = {"instances": count, "clusters": len(clusters) + 2}

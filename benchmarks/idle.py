@@ -38,7 +38,7 @@ async def main() -> None:
     with tempfile.TemporaryDirectory(prefix="primacy-bench-") as directory:
         async with Lab() as lab:
             progress("starting three servers and three nodes")
-            fleet = await lab.deploy("p -> r1 r2")
+            fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
             async with Suite(fleet, Path(directory), default_timers=True, forked=False) as suite:
                 await suite.settled(fleet, within=_START_S)
                 if os.environ.get("AGENT") == "1":

@@ -16,7 +16,7 @@ processes of `primacy up`, itself included.
 | `stated_outage_ms` | what primacy has recorded for the same failovers |
 | `failover_cpu_ms` | processor time of all nodes during the write outage; `follower_cpu_ms` is that of the followers |
 
-There are `RUNS` failovers for each `DURABILITY`, by default `semi-sync,strict`. The killed primary rejoins.
+There are `RUNS` failovers for each `DURABILITY`, by default with no policy. The killed primary rejoins.
 With `CORES=0.5`, as root, the nodes and servers share a quota of that many cores from ten seconds before each failover.
 
 Memory grows at least until the journal has its 1,000 recoveries and the Raft log its 10,000 entries.
@@ -35,7 +35,6 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
 from pathlib import Path
 from typing import Final
 
@@ -43,7 +42,7 @@ import grpc
 import psutil
 import pymysql
 from primacy.consensus.v1 import consensus_pb2, registry_pb2
-from primacy.recovery.v1 import health_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 
 from benchmarks.checkouts import checkouts
 from benchmarks.report import percentile, progress, report, table
@@ -106,12 +105,13 @@ class _Nodes:
         return [node for node in self.nodes if (await node.status()).role != consensus_pb2.ROLE_LEADER]
 
     async def set_durability(self, durability: str) -> None:
-        """Set a policy and a setting with which one failover may follow another."""
-        registry, named = self.nodes[0].registry, Durability[durability.upper().replace("-", "_")]
-        policy = policy_item(FLEET, durability=named, block_period=timedelta(seconds=1))
-        request = registry_pb2.SetPolicyRequest(owner="bench", reason="benchmark", policy=policy)
-        request.update_mask.paths.append("*")
-        await registry.SetPolicy(request, timeout=10)
+        """Set a durability unless it is `default`, and turn the circuit breaker off."""
+        registry = self.nodes[0].registry
+        if durability != "default":
+            policy = policy_item(FLEET, durability=Durability[durability.upper().replace("-", "_")])
+            request = registry_pb2.SetPolicyRequest(owner="bench", reason="benchmark", policy=policy)
+            request.update_mask.paths.append("*")
+            await registry.SetPolicy(request, timeout=10)
         brake = registry_pb2.SetSettingRequest(owner="bench", reason="benchmark", name="brake.recoveries", value="0")
         await registry.SetSetting(brake, timeout=10)
 
@@ -140,11 +140,11 @@ async def _measure(count: int, codes: Mapping[str, Path]) -> dict[str, _Figures]
         suites = {code: await _started(stack, count, checkout, figures[code]) for code, checkout in codes.items()}
         failover_counts = Counter[str]()
         primaries = {code: fleet.primary for code, (_, fleet) in suites.items()}
-        for durability in (os.environ.get("DURABILITY") or "semi-sync,strict").split(","):
+        for durability in (os.environ.get("DURABILITY") or "default").split(","):
             for nodes, _ in suites.values():
                 await nodes.set_durability(durability)
             for code, (nodes, fleet) in [*suites.items()] * int(os.environ.get("RUNS") or "3"):
-                await _complete(nodes, fleet, primaries[code], is_strict=durability.startswith("strict"))
+                await _complete(nodes, fleet, primaries[code], is_strict=durability.startswith(("default", "strict")))
                 async with _starved(nodes, fleet):
                     primaries[code], metrics = await _fail_over(nodes, fleet, primaries[code])
                 failover_counts[code] += 1
@@ -235,6 +235,8 @@ async def _complete(nodes: _Nodes, fleet: Fleet, primary: LabInstance, *, is_str
         return waits_for_ever == is_strict and await primary.status("Rpl_semi_sync_source_clients") == "2"
 
     await eventually(is_complete, within=_PATIENCE_S, retry_on=pymysql.OperationalError)
+    end_of_cooldown = policy_pb2.AcknowledgeRequest(owner="bench", reason="benchmark", all=True)
+    await nodes.nodes[0].recovery.Acknowledge(end_of_cooldown, timeout=10)
     await nodes.healthy()
     await asyncio.sleep(_SETTLE_S / 2)
 

@@ -55,9 +55,17 @@ class Case:
     """A fault of the primary, and the conditions under which it happens."""
 
     fault: str = "kill"
-    durability: str = "semi-sync"
+    durability: str = "default"
     rtt_ms: int = 0
-    timeout_s: int = DEFAULT_TIMEOUT_S
+    timeout_s: int = _STRICT_TIMEOUT_S
+
+    @property
+    def policy(self) -> str:
+        """The options of `primacy policy set`; empty = no policy."""
+        options = [] if self.durability == "default" else [f"--durability {self.durability} --rebuild-automatically"]
+        if self.timeout_s != _default_timeout_s(self.durability):
+            options.append(f"--failure-timeout {self.timeout_s}s")
+        return " ".join(options)
 
     def __str__(self) -> str:
         fault = "kill -9" if self.fault == "kill" else f"host vanishes, failure timeout {self.timeout_s} s"
@@ -78,7 +86,7 @@ def cases_of_environment() -> dict[Case, int]:
     fault, timeout_s = os.environ.get("MODE") or "kill", int(os.environ.get("TIMEOUT_S") or 0)
     if fault not in FAULTS:
         raise SystemExit(f"with RTT_MS, MODE={fault} is none of {', '.join(FAULTS)}")
-    durabilities = (os.environ.get("DURABILITY") or "semi-sync").split(",")
+    durabilities = (os.environ.get("DURABILITY") or "default").split(",")
     delays_ms = map(int, (os.environ.get("RTT_MS") or "0").split(","))
     cases = (
         Case(fault, name, rtt_ms, timeout_s or _default_timeout_s(name))
@@ -88,16 +96,17 @@ def cases_of_environment() -> dict[Case, int]:
 
 
 def _default_timeout_s(durability: str) -> int:
-    return _STRICT_TIMEOUT_S if durability.startswith("strict") else DEFAULT_TIMEOUT_S
+    return _STRICT_TIMEOUT_S if _is_strict(durability) else DEFAULT_TIMEOUT_S
+
+
+def _is_strict(durability: str) -> bool:
+    return durability.startswith(("default", "strict"))
 
 
 def published_cases(runs: int) -> dict[Case, int]:
     """Return the cases of the benchmarks page. Those that wait for a timeout get a third of the runs."""
-    kills = (Case("kill", name, rtt_ms) for name in ("semi-sync", "strict") for rtt_ms in (0, 20))
-    losses = (
-        Case("vanish", "semi-sync"),
-        *(Case("vanish", "strict", 0, seconds) for seconds in (_STRICT_TIMEOUT_S, 2)),
-    )
+    kills = (Case(), Case("kill", "strict", 20))
+    losses = (Case("vanish"), Case("vanish", "strict", 0, 2))
     cases = dict.fromkeys(kills, runs) | dict.fromkeys(losses, math.ceil(runs / 3))
     return dict(sorted(cases.items(), key=lambda item: item[0].durability))  # The policy changes only once.
 
@@ -122,10 +131,10 @@ async def _measure(cases: dict[Case, int], flavor: Flavor) -> dict[Case, Figures
         await sites.require("setting set brake.recoveries 0 --reason benchmark")
         in_force = ""
         for case, figures in measured.items():
-            policy = f"--durability {case.durability} --failure-timeout {case.timeout_s}s --block-period 1s"
-            if policy != in_force:
-                await sites.require(f"policy set {CLUSTER} {policy} --rebuild-automatically --reason benchmark")
-                in_force = policy
+            if case.policy != in_force:
+                change = f"set {CLUSTER} --replace {case.policy}" if case.policy else f"delete {CLUSTER}"
+                await sites.require(f"policy {change} --reason benchmark")
+                in_force = case.policy
             for _ in range(cases[case]):
                 await _run(sites, case, clients, figures)
                 progress(f"{case}: {figures.outages_ms[-1]:.0f} ms")
@@ -141,6 +150,7 @@ async def _run(sites: Sites, case: Case, clients: dict[str, Host], figures: Figu
     for server in sites.servers:
         if not server.running:
             await server.start()
+    await sites.require("acknowledge --all --reason benchmark")  # It ends the cooldown.
     await _await(sites, lambda: _is_ready(sites, case))
     primary = await sites.primary()
     if not await sites.nodes[SITES.index(primary.site)].api.leads():
@@ -174,7 +184,7 @@ async def _is_ready(sites: Sites, case: Case) -> bool:
     side = "master" if primary.mariadb else "source"
     waits_for_ever = int(await primary.variable(f"rpl_semi_sync_{side}_timeout")) > _PATIENCE_S * 1000
     waits = await primary.variable(f"rpl_semi_sync_{side}_enabled") == "1"
-    return case.durability == "async" or (waits and waits_for_ever == case.durability.startswith("strict"))
+    return case.durability == "async" or (waits and waits_for_ever == _is_strict(case.durability))
 
 
 async def _ended_failover(sites: Sites, since_time: float) -> recovery_pb2.Recovery:

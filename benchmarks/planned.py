@@ -301,7 +301,7 @@ async def installed(
                 "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
                 "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(Path(directory))),
             }
-            async with Suite(fleet, Path(directory), nodes=node_count, settings=settings) as suite:
+            async with Suite(fleet, Path(directory), nodes=node_count, settings=settings, asynchronous=True) as suite:
                 await suite.settled(fleet)
                 async with haproxy_of(suite, fleet, OLDEST) as (proxy, cluster, port):
                     await eventually(lambda: proxy.servers_up(f"{cluster}_primary"), within=30, retry_on=OSError)

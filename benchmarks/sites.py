@@ -43,7 +43,7 @@ from benchmarks.report import percentile, progress, report, report_value, table
 from lab import Flavor
 from lab.busy import busy_machine
 from lab.eventually import eventually
-from lab.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy, subnet
+from lab.sites import ASYNCHRONOUS, CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy, subnet
 from lab.sites.application import LOCAL_PROXY
 from lab.sites.network import VIRTUAL_IPS
 from lab.sites.node import Api, NodeUnavailable
@@ -93,7 +93,12 @@ async def main() -> int:
 async def _installed(flavor: Flavor, *, virtual_ips: bool = False) -> AsyncIterator[Sites]:
     progress(f"installing three sites with {flavor.value}")
     layout = Layout(
-        BENCH, flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, stock_channels=True, virtual_ips=virtual_ips
+        BENCH,
+        flavor=flavor,
+        option_file=OptionFile.ALL_READ_ONLY,
+        stock_channels=True,
+        virtual_ips=virtual_ips,
+        fleet_policy=ASYNCHRONOUS,
     )
     async with deploy(layout) as sites:
         await sites.require("setting set brake.recoveries 0 --reason benchmark")

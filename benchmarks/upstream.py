@@ -48,7 +48,9 @@ async def _run(lab: Lab, directory: Path, flavor: Flavor) -> dict[str, float]:
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
     }
-    async with Suite(fleet, directory, seeds=[p.endpoint, a.endpoint], settings=settings, default_timers=True) as suite:
+    async with Suite(
+        fleet, directory, seeds=[p.endpoint, a.endpoint], settings=settings, default_timers=True, asynchronous=True
+    ) as suite:
         operator = Operator(suite, fleet)
         (directory / f"upstream-{account.user}").write_text(account.password)
         await suite.leader()

@@ -21,7 +21,7 @@ from demo.agreement import healthy, settled
 from demo.failure import StoryFailed
 from demo.narrator import Narrator
 from demo.servers import deploy, keep_running
-from demo.suite import NODE_COUNT, POLICY, run_command, running_suite, work_directory
+from demo.suite import NODE_COUNT, run_command, running_suite, work_directory
 from lab import Fleet, Lab, LabError, LabInstance, Writer
 from lab.eventually import eventually
 from services.ctl.client import Suite
@@ -31,6 +31,8 @@ from services.ctl.views.recoveries import recovery_cells
 from services.shared.runtime.config.nodes import NodeAddress, Service
 
 _TOPOLOGY: Final = "db1 -> db2 db3"
+_POLICY: Final = ("--rebuild-automatically", "--block-period=1s", "--reason=playground")
+"""With these options of `primacy policy set`, the cluster heals after any number of faults without an operator."""
 _CLUSTER: Final = "shop"
 _COMMANDS: Final = {
     "kill": "end the server with SIGKILL",
@@ -77,11 +79,11 @@ async def _run(narrator: Narrator) -> None:
 
 
 async def _configure(narrator: Narrator, fleet: Fleet, nodes: Sequence[NodeAddress]) -> None:
-    narrator.stage(f"Setting strict durability for the cluster {_CLUSTER}")
+    narrator.stage(f"Waiting until the cluster {_CLUSTER} is protected")
     async with Suite(nodes, _CALL_TIMEOUT_S) as suite:
         await settled(suite, len(fleet))
         await run_command(nodes, "cluster", "name", "set", fleet.primary.endpoint, _CLUSTER)
-        await run_command(nodes, "policy", "set", "fleet", *POLICY)
+        await run_command(nodes, "policy", "set", "fleet", *_POLICY)
         narrator.say(await healthy(suite, fleet))
 
 

@@ -13,8 +13,8 @@ _POLL_S: Final = 0.2
 
 
 async def deploy(lab: Lab, topology: str) -> Fleet:
-    """Start semi-synchronous servers that primacy has the privileges to rebuild."""
-    fleet = await lab.deploy(topology, semi_sync=True)
+    """Start servers on which primacy has the privileges to install plugins and to rebuild."""
+    fleet = await lab.deploy(topology)
     await fleet.primary.execute(*rebuild_grants(fleet.credentials))
     return fleet
 

@@ -14,7 +14,7 @@ from demo.narrator import Narrator
 from demo.proof import Proof, prove
 from demo.scene import RECOVER_WITHIN_S, Scene, published, show_recovery
 from demo.servers import deploy, keep_running
-from demo.suite import NODE_COUNT, POLICY, run_command, running_suite, work_directory
+from demo.suite import NODE_COUNT, run_command, running_suite, work_directory
 from demo.views import NodeOpinion, opinions
 from lab import Fleet, Lab, Writer
 from lab.eventually import eventually
@@ -43,7 +43,7 @@ async def tell(narrator: Narrator) -> None:
         LabError: The servers do not start.
         CtlError: The suite does not start or stopped to answer.
     """
-    narrator.stage("Starting four MySQL servers: a primary and three replicas, semi-synchronous")
+    narrator.stage("Starting four MySQL servers: a primary and three replicas")
     async with Lab() as lab:
         fleet = await deploy(lab, TOPOLOGY)
         narrator.say(", ".join(f"{instance.name} {instance.endpoint}" for instance in fleet))
@@ -77,7 +77,8 @@ async def _act(narrator: Narrator, fleet: Fleet, nodes: tuple[NodeAddress, ...])
         before = await settled(suite, len(fleet))
         narrator.show(nodes_lines([opinion.status for opinion in before]))
         narrator.show(topology_lines(_snapshot(before)))
-        await _require_strict_durability(narrator, nodes, next(iter(_snapshot(before).clusters)))
+        narrator.stage("No policy is set: primacy times a few commits, and then lets each commit wait for a replica")
+        narrator.say(await healthy(suite, fleet))
         narrator.stage(f"An application writes to {fleet.primary.endpoint} continuously")
         with Writer(list(fleet)) as writer:
             await _write(writer)
@@ -88,11 +89,6 @@ async def _act(narrator: Narrator, fleet: Fleet, nodes: tuple[NodeAddress, ...])
         await _conclude(narrator, suite, fleet, proof)
         await _heal(narrator, suite, fleet)
         await _switch_back(narrator, fleet, nodes, next(iter(_snapshot(before).clusters)))
-
-
-async def _require_strict_durability(narrator: Narrator, nodes: tuple[NodeAddress, ...], cluster_id: str) -> None:
-    narrator.stage("Protecting every write: primacy policy set CLUSTER --durability strict")
-    narrator.say(await run_command(nodes, "policy", "set", cluster_id, *POLICY))
 
 
 async def _write(writer: Writer) -> None:

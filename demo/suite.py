@@ -24,13 +24,6 @@ from services.ctl.up.processes import child_command
 from services.shared.runtime.config.nodes import NodeAddress
 
 NODE_COUNT: Final = 3
-POLICY: Final = (
-    "--durability=strict",
-    "--rebuild-automatically",
-    "--block-period=1s",  # By default, a second failover within an hour waits for an operator.
-    "--reason=demo",
-)
-"""Options of `primacy policy set` with which a cluster heals without an operator."""
 _CRASHES_AT_MOST: Final = 3
 _START_TIMEOUT_S: Final = 120.0
 _STOP_TIMEOUT_S: Final = 20.0

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Iterable
 from typing import Final
 
 from lab.eventually import eventually
-from lab.sites import CLUSTER, Layout, Sites, deploy
+from lab.sites import ASYNCHRONOUS, CLUSTER, Layout, Sites, deploy
 from tests.faults.checker import Checker, History
 from tests.faults.nemesis import Nemesis
 from tests.faults.outcome import Outcome
@@ -64,7 +64,7 @@ async def _run_round_with_register(sites: Sites, checker: Checker) -> None:
         since_ns = time.monotonic_ns()
         await eventually(lambda: register.was_written_since(since_ns), within=_READY_S, message="a register write")
 
-    if sites.layout.fleet_policy:  # Its durability protects no write until primacy has configured the servers.
+    if sites.layout.fleet_policy != ASYNCHRONOUS:  # No write is protected until primacy has configured the servers.
         await checker.persists(checker.why_not_healthy, _READY_S, judged=False)
     async with register.clients():
         await await_write()

@@ -63,8 +63,8 @@ LAYOUTS: Final = (
 )
 
 _SOAKED: Final = (
-    Layout("three", fleet_policy=_MANAGED),
-    Layout("pair", _PAIR, fleet_policy="--durability strict --degrade-after 5s --rebuild-automatically"),
+    Layout("three"),
+    Layout("pair", _PAIR),
     Layout("async", fleet_policy=ASYNCHRONOUS),
 )
 SOAK_LAYOUTS: Final = {
