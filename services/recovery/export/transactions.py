@@ -16,7 +16,7 @@ from services.shared.mysql.binlog import GTIDS, Kind, listed_earlier_gtids
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.errors import AccessDenied, PrivilegeMissing
-from services.shared.mysql.extra_transactions import newest_by_server
+from services.shared.mysql.extra_transactions import find_missing_by_writer, newest_by_server
 from services.shared.mysql.gtid import MysqlGtidSet, abbreviated
 from services.shared.mysql.privileges import Task, grant_statement, required_privileges
 from services.shared.runtime.clock import utc_now
@@ -108,16 +108,7 @@ def only_on(server: MysqlConnection, other: MysqlConnection) -> Errant:
 
 def mariadb_errant(state: str, server_id: int, other_state: str) -> MariadbErrant:
     """Return the transactions in the GTID state of a server that another state lacks."""
-    own, other = newest_by_server(state), newest_by_server(other_state)
-    ranges = {}
-    for origin, last in sorted(own.items()):
-        domain, writer = origin
-        shared = max((min(own[key], other[key]) for key in own.keys() & other.keys() if key[0] == domain), default=0)
-        # A server that was made from a backup does not list the writers before that backup.
-        inherited = origin not in other and writer != server_id and last < shared
-        if last > other.get(origin, 0) and not inherited:
-            ranges[origin] = range(other.get(origin, 0) + 1, last + 1)
-    return MariadbErrant(ranges)
+    return MariadbErrant(find_missing_by_writer(state, server_id, other_state))
 
 
 def _logged(server: MysqlConnection) -> MysqlGtidSet:

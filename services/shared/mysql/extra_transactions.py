@@ -227,7 +227,7 @@ def _newest_known(server: Instance) -> dict[_Origin, int]:
     state = server.mariadb_gtid_state
     if state is None or server.log_replica_updates is False:
         return {}
-    return newest_by_server(f"{state.binlog_state},{state.replica_position},{server.executed_gtid_set}")
+    return newest_by_server(gtid_state_of(server))
 
 
 def _compare_positions(server: Instance, other: Instance) -> Comparison:
@@ -235,10 +235,9 @@ def _compare_positions(server: Instance, other: Instance) -> Comparison:
 
     MariaDB itself compares positions by sequence number alone, whichever server wrote the transactions.
     """
-    state = other.mariadb_gtid_state
-    if state is None:
+    if other.mariadb_gtid_state is None:
         return Unknown(f"the state of the binary log of {other.key} was not read")
-    known = newest_by_server(f"{state.binlog_state},{state.replica_position},{other.executed_gtid_set}")
+    known = newest_by_server(gtid_state_of(other))
     pieces = list(filter(None, logged_alone(server, [other]).split(",")))
     has_own = any(int(piece.split("-")[1]) == server.server_id for piece in pieces)
     for (domain, writer), last in newest_by_server(server.executed_gtid_set).items():
@@ -262,6 +261,30 @@ def newest_by_server(positions: str) -> dict[_Origin, int]:
             domain, server, *_, number = (int(part) for part in position.split("-"))
             newest[domain, server] = max(number, newest.get((domain, server), 0))
     return newest
+
+
+def find_missing_by_writer(state: str, server_id: int, other_state: str) -> dict[_Origin, range]:
+    """Return the sequence numbers in the GTID state of a MariaDB server that another state lacks, by domain and writer.
+
+    For example, `0-1-500` has 101 to 500 of server 1 that `0-1-100,0-2-900` lacks, although 900 is the higher number.
+    """
+    own, other = newest_by_server(state), newest_by_server(other_state)
+    ranges = {}
+    for origin, last in sorted(own.items()):
+        domain, writer = origin
+        shared = max((min(own[key], other[key]) for key in own.keys() & other.keys() if key[0] == domain), default=0)
+        # A server that was made from a backup does not list the writers before that backup.
+        inherited = origin not in other and writer != server_id and last < shared
+        if last > other.get(origin, 0) and not inherited:
+            ranges[origin] = range(other.get(origin, 0) + 1, last + 1)
+    return ranges
+
+
+def gtid_state_of(server: Instance) -> str:
+    """Return every position that a MariaDB server is known to have reached, with the writer of each."""
+    state = server.mariadb_gtid_state
+    positions = (state.binlog_state, state.replica_position) if state else ()
+    return ",".join(filter(None, (*positions, server.executed_gtid_set)))
 
 
 def would_skip(server: Instance, primary: Instance, former: Instance, promoted_state: str) -> bool:

@@ -7,6 +7,8 @@ counts with its last reading. The comparison is by GTID, so a replica also keeps
 2. No server reads from db2, so a comparison of file positions would let db2 purge everything.
 3. db1 dies, and db2 is promoted. db3 returns and cannot get 101, so db2 has no replica, and commits wait.
 
+A server also keeps its logs from its first errant or lost transaction on, because an export reads them there.
+
 A purge is described by a *count*: the number of files that it deletes, oldest first.
 """
 
@@ -31,12 +33,14 @@ from services.recovery.core.servers.positions import (
     union,
     without_own_gtids,
 )
+from services.shared.mysql.extra_transactions import find_missing_by_writer, gtid_state_of, newest_by_server
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
 
 LOW_PERCENT: Final = 20
 """With less free space, the policy purges. It acts early, because a purge hangs on a full disk."""
@@ -45,6 +49,7 @@ NEARLY_FULL_PERCENT: Final = 5
 """With less free space, the policy gives up the members that do not replicate."""
 REACTION_S: Final = 10.0
 """The longest usual time from a write to the end of the purge that it causes, with the purges of the other members."""
+_LACKS_TRANSACTIONS: Final = "lacks transactions in them, such as errant ones"
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +100,7 @@ def find_needs(
     needs = [
         *_find_needs_of_discovered(cluster, server, logs, gtids_before_files),
         *_find_needs_of_undiscovered(cluster, server),
+        *_find_needs_of_other_histories(cluster, server, logs[: len(gtids_before_files)]),
     ]
     if copy is not None and copy.server != server.key:  # Its last reading describes data that the copy replaces.
         needs = [need for need in needs if need.server != copy.server]
@@ -168,6 +174,47 @@ def _find_needs_of_discovered(
             count = _count_by_gtid(unneeded, gtids_before_files)
         may_give_up = not _is_working(other) if member is None else _may_give_up(member)
         yield Need(other.key, count, _describe_need(cluster, other), may_give_up)
+
+
+def _find_needs_of_other_histories(cluster: Cluster, server: Instance, logs: Sequence[LogFile]) -> Iterator[Need]:
+    """Yield a need for each primary that lacks transactions of a server, although its position may be past them.
+
+    Example on MariaDB, whose positions are compared by sequence number alone:
+    1. db1 writes up to 0-1-500, and dies. db2 is promoted at 0-1-100, and writes up to 0-2-900.
+    2. db1 returns. Its files with 101 to 500 are the only copy of the lost writes, although 900 is the higher number.
+
+    On both flavors, a server that has reused GTIDs keeps all its logs, because no comparison finds the difference.
+    """
+    writers = (Role.PRIMARY, Role.CLAIMED, Role.RIVAL)
+    for other in cluster.servers:
+        role = cluster.role_of(other.key)
+        if other.key == server.key or not (role in writers or (other.writable and not other.sources)):
+            continue
+        if not cluster.is_comparable(server) and cluster.role_of(server.key) is not Role.PRIMARY:
+            yield Need(other.key, 0, "may have other transactions under the same GTIDs")
+        elif server.flavor is other.flavor is Flavor.MARIADB and other.group is None and logs:
+            count = _count_shared_logs(cluster, server, other, logs)
+            yield Need(other.key, count, _LACKS_TRANSACTIONS, may_give_up=role is Role.RIVAL and not _is_working(other))
+
+
+def _count_shared_logs(cluster: Cluster, server: Instance, other: Instance, logs: Sequence[LogFile]) -> int:
+    """Return how many files of a MariaDB server have only transactions that another one has from the same writer."""
+    foreign_gtids, other_state = _find_foreign_gtids(cluster, server), gtid_state_of(other)
+    foreign_domains = foreign_gtids.domains() if isinstance(foreign_gtids, MariadbGtidSet) else ()
+    purged, known = newest_by_server(logs[0].earlier_gtids or ""), newest_by_server(other_state)
+    # A primary that was made from a backup has no record of earlier writers. Of a replica in service, a write of its
+    # own would have been recorded as drift.
+    is_in_service = cluster.role_of(server.key) is Role.REPLICA and server.replicating and not cluster.drift_of(server)
+
+    def has_missing_before(log: LogFile) -> bool:
+        missing = find_missing_by_writer(log.earlier_gtids or "", server.server_id, other_state)
+        return any(
+            numbers[-1] > purged.get(origin, 0) and origin[0] not in foreign_domains
+            for origin, numbers in missing.items()
+            if origin in known or not is_in_service
+        )
+
+    return next((index for index, log in enumerate(logs) if has_missing_before(log)), len(logs)) - 1
 
 
 def _find_foreign_gtids(cluster: Cluster, server: Instance) -> GtidSet | None:
@@ -279,7 +326,7 @@ def _describe_need(cluster: Cluster, server: Instance) -> str:
     if not server.reading.last_check_valid:
         return "does not respond"
     if role is Role.PRIMARY or server.writable:
-        return "lacks transactions in them, such as errant ones"
+        return _LACKS_TRANSACTIONS
     if not server.replicating:
         return "does not replicate"
     if any(channel.sql_delay for channel in server.channels):

@@ -51,6 +51,7 @@ from services.shared.mysql.extra_transactions import (
     Same,
     applied_position,
     compare,
+    gtid_state_of,
     newest_by_server,
 )
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
@@ -403,8 +404,8 @@ def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Inst
         ):
             return ""
     elif rest is not None:
-        for executed_gtids in map(get_executed, others):
-            rest = subtract_if_known(rest, executed_gtids)
+        for other in others:
+            rest = subtract_if_known(rest, _find_executed_of_same_history(other, rest))
             if not rest:
                 return ""
     return (
@@ -412,3 +413,15 @@ def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Inst
         f" has them: they would be deleted. Let it apply them first:"
         f" {'; '.join(build_salvage_statements(replica, source))}"
     )
+
+
+def _find_executed_of_same_history(server: Instance, transactions: GtidSet) -> GtidSet | None:
+    """Return the executed GTIDs of a server that may be compared with some transactions; None if they are unknown.
+
+    On MariaDB only the writers of those transactions count: a new primary at 0-2-900 does not have 0-1-101.
+    """
+    if not isinstance(transactions, MariadbGtidSet) or server.flavor is not Flavor.MARIADB:
+        return get_executed(server)
+    newest = newest_by_server(gtid_state_of(server))
+    origins = (origin for origin in newest_by_server(str(transactions)) if origin in newest)
+    return MariadbGtidSet.parse(",".join(f"{domain}-{writer}-{newest[domain, writer]}" for domain, writer in origins))

@@ -484,6 +484,11 @@ def at(name: str, read: int | None, applied: int = 4) -> Instance:
 
 
 BEHIND = replica("a", 110, executed=100)
+MARIADB_BEHIND = mariadb_replica("a", 110, executed=100)
+FORKED, CONTINUED = (
+    mariadb_replica("b", executed_gtid_set="0-7-900", mariadb_gtid_state=MariadbGtidState("", f"0-1-{last},0-7-900"))
+    for last in (100, 110)
+)
 RELAY_LOGS: dict[str, tuple[Instance, list[Instance], str]] = {
     "applied": (replica("a"), [], ""),
     "only copy": (BEHIND, [replica("b")], MORE),
@@ -491,6 +496,8 @@ RELAY_LOGS: dict[str, tuple[Instance, list[Instance], str]] = {
     "which does not respond": (BEHIND, [silent(replica("b", 110))], MORE),
     "the source has lost it": (BEHIND, [primary(reading=READ)], MORE),
     "not comparable": (BEHIND, [mariadb_replica("b", 110), replica("c", flavor=None)], MORE),
+    "another writer has used its numbers": (MARIADB_BEHIND, [FORKED], "0-1-101-110"),
+    "another writer has continued after it": (MARIADB_BEHIND, [CONTINUED], ""),
     "unknown": (replica("a", received_gtid_set="?"), [replica("b")], "changes"),
     "by position, only copy": (at("a", 900), [at("b", 800)], "changes"),
     "by position, on the source": (at("a", 900), [primary(reading=READ)], ""),

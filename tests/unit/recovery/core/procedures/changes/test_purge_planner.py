@@ -221,6 +221,37 @@ def test_own_writes_do_not_advance_a_mariadb_member() -> None:
     assert kept_from(planned(source, former, logs=logs, record=record)) == "log.3"
 
 
+def mariadb_at(server: Instance, state: str, **facts: Any) -> Instance:
+    """Return a server whose binary log has a state; its position is the last entry."""
+    gtid_state = MariadbGtidState(binlog_state=state)
+    return replace(server, executed_gtid_set=state.rpartition(",")[2], mariadb_gtid_state=gtid_state, **facts)
+
+
+OWN = mariadb_replica("a").server_id
+
+
+@pytest.mark.parametrize(
+    ("role", "heads", "on_primary", "expected"),
+    [
+        pytest.param("diverged", ["", f"0-{OWN}-90", f"0-{OWN}-500"], f"0-{OWN}-100,0-1-900", "log.2", id="lost"),
+        pytest.param("deposed", ["", "0-7-90", f"0-7-90,0-{OWN}-95"], "0-7-90,0-1-900", "log.2", id="all it wrote"),
+        pytest.param("left", ["", "0-7-90", "0-7-500"], "0-7-100,0-1-900", "log.2", id="received from the old primary"),
+        pytest.param("diverged", [f"0-{OWN}-200", f"0-{OWN}-500"], f"0-{OWN}-100,0-1-900", NEEDED, id="partly purged"),
+        pytest.param("diverged", [f"0-{OWN}-200", f"0-{OWN}-200,0-1-800"], f"0-{OWN}-9,0-1-900", "log.2", id="purged"),
+        pytest.param("replica", ["", f"0-{OWN}-100,0-1-800"], f"0-{OWN}-100,0-1-900", "log.2", id="same history"),
+        pytest.param("replica", ["", "0-7-100,0-1-800"], "0-1-900", "log.2", id="the primary is from a backup"),
+    ],
+)
+def test_higher_sequence_number_of_a_mariadb_primary_permits_no_purge(
+    role: str, heads: list[str], on_primary: str, expected: object
+) -> None:
+    source = mariadb_at(mariadb_primary(reading=READ), on_primary)
+    server = mariadb_at(mariadb_replica("a"), heads[-1])
+    logs = tuple(LogFile(f"log.{number}", GIB, head) for number, head in enumerate(heads, start=1))
+    plan = planned(source, server, of="a", logs=logs, record=record_of(source, **{role: server}))
+    assert kept_from(plan) == expected
+
+
 def test_large_purge_is_sent_in_parts() -> None:
     assert planned(P, at(65)).steps[0].statements == tuple(f"PURGE BINARY LOGS TO 'log.{end}'" for end in (3, 5, 6))
 
