@@ -280,23 +280,30 @@ def brief_loss_line(loss: recovery_pb2.Loss, successor: str, verb: str = "has") 
     """Return the loss of a promotion. If nothing is lost, the proof and its assumptions are left to `--full`."""
     if loss.state != loss.STATE_PROVEN_NONE:
         return loss_line(loss)
+    if loss.provisional:
+        reason = "the old primary may still run, and is checked when it responds"
+        return line(strong("loss"), " ", _name_loss(loss), f": {reason}.")
     return line(good("No data loss"), f": {endpoint_text(successor)} {verb} every acknowledged transaction.")
 
 
 def loss_line(loss: recovery_pb2.Loss) -> Line:
     """Return the possible loss, with the evidence."""
-    word, style = _LOSSES.get(loss.state, ("not stated", Style.WARN))
     lost = f" {loss.gtid_set}" if loss.gtid_set else ""
     proof = f": {loss.proof}" if loss.proof else ""
-    return line(strong("loss"), " ", Span(word, style), lost, proof)
+    return line(strong("loss"), " ", _name_loss(loss), lost, proof)
 
 
 def loss_cell(recovery: recovery_pb2.Recovery) -> Line:
     """Return the possible loss as a few words; empty for a recovery that promoted no server."""
     if not recovery.epoch or not recovery.HasField("loss"):
         return line("")
-    word, style = _LOSSES.get(recovery.loss.state, ("not stated", Style.WARN))
-    return line("loss ", Span(word, style))
+    return line("loss ", _name_loss(recovery.loss))
+
+
+def _name_loss(loss: recovery_pb2.Loss) -> Span:
+    if loss.provisional:
+        return Span("none so far", Style.GOOD)
+    return Span(*_LOSSES.get(loss.state, ("not stated", Style.WARN)))
 
 
 def lost_replicas_lines(replicas: Sequence[str]) -> list[Line]:

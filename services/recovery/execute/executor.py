@@ -89,6 +89,7 @@ from services.recovery.execute.session import Session
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.slots import IdleSessions, SessionSlot
 from services.recovery.execute.suspend import suspend
+from services.recovery.execute.unacknowledged import CountsBeforeFences
 from services.recovery.execute.upstream import change_upstreams
 from services.recovery.execute.verify import verify
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, TimeLimit, is_back_before, is_transient
@@ -180,6 +181,7 @@ class StepExecutor:
         self._slots: dict[InstanceKey, SessionSlot] = {}
         self._idle = IdleSessions(adapter.session, adapter.threads("idle", _IDLE_THREADS))
         self._waiting: list[Session] = []
+        self._counts = CountsBeforeFences()
         self._fence_connection = replace(
             settings.connection, connect_timeout=settings.fence_timeout, read_timeout=settings.fence_timeout
         )
@@ -244,6 +246,7 @@ class StepExecutor:
             planned = wanted() if writable and session.holds_lock else None
             spares_commits = planned is not None and planned[0].kind is StepKind.KILL
             if planned is not None and not (spares_commits and session.wait_cause() is WaitCause.SEMI_SYNC):
+                self._counts.read(session, instance)
                 self._lock_out(session, *planned)
             state = session.read_server(instance)
             if state.stalled and not is_still_stalled(session, state):
@@ -352,7 +355,7 @@ class StepExecutor:
                     responds, session.retry = True, retry
                     session.changed = session.unpromoted = False  # Counts this step's statements only.
                     try:
-                        return _run(Work(command, session, guard, self._settings, self._adapter))
+                        return self._run_counted(Work(command, session, guard, self._settings, self._adapter))
                     except (ServerTimeout, ConnectionLost) as error:
                         unpromoted = session.changed and not sent and session.unpromoted
                         last, problem = error, describe(error)
@@ -375,6 +378,13 @@ class StepExecutor:
             last = ServerTimeout(str(key), 0, f"no complete answer within {limit.seconds:g} s")
             problem = describe(last)
         return _unreached(command, last, sent, problem, unpromoted=unpromoted)
+
+    def _run_counted(self, work: AnyWork) -> StepResult:
+        """Run a command. The result of a fence that no failover waits for gets the count of unacknowledged commits."""
+        if not isinstance(work.command, FenceCommand) or work.command.urgent:
+            return _run(work)
+        count, result = self._counts.read(work.session, work.instance), _run(work)
+        return replace(result, unacknowledged=count) if isinstance(result, FenceResult) else result
 
     def _longest(self, command: Command) -> timedelta | None:
         """Return the longest time of a step that others wait for, whose server may have reason to delay them."""

@@ -15,6 +15,9 @@ from services.shared.topology.server import WaitCause
 def find_waiting_commits(work: Work[KillCommand]) -> StepResult:
     if match_process(work.read(), work.command.process) is not ProcessMatch.SAME:
         return StepResult(work.number, StepState.SKIPPED, "it has restarted since it was the primary")
+    count = work.command.unacknowledged_count
+    if count is not None and work.session.read_semi_sync(work.instance).semi_sync.unacknowledged_count != count:
+        return StepResult(work.number, StepState.SKIPPED, "it has completed commits without a replica")
     if work.session.wait_cause() is WaitCause.SEMI_SYNC:
         return work.done("its commits wait for replicas")
     return StepResult(work.number, StepState.SKIPPED, "no commit waits for replicas")

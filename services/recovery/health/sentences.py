@@ -98,6 +98,7 @@ class LossPhrase(enum.Enum):
     """The data loss of a promotion, as the end of a sentence."""
 
     NOTHING = "nothing lost"
+    NOTHING_SO_FAR = "nothing lost so far"
     NONE_FOUND = "no loss found"
     POSSIBLE = "the last writes may be lost"
     ONE = "up to 1 transaction lost"

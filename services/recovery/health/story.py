@@ -858,7 +858,7 @@ def _phrase_loss(promotion: Recovery, causes: Sequence[Condition], facts: Cluste
     if not loss.gtid_set and (has_own_writes or is_reported):
         return LossPhrase.LATER_WRITES
     if loss.state is LossState.PROVEN_NONE:
-        return LossPhrase.NOTHING
+        return LossPhrase.NOTHING_SO_FAR if loss.provisional else LossPhrase.NOTHING
     if has_lost_nothing(promotion, facts.history):
         return LossPhrase.NONE_FOUND
     if loss.state is LossState.BOUNDED and loss.transaction_count:

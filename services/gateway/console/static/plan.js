@@ -79,7 +79,7 @@ const LOSSES = { STATE_PROVEN_NONE: 'none', STATE_BOUNDED: 'bounded', STATE_UNKN
 export function lossNotice(loss) {
   if (!loss?.state) return null;
   const state = loss.state === 'STATE_PROVEN_NONE' ? 'good' : loss.gtidSet ? 'critical' : 'warning';
-  return h('p', { class: `possible-loss ${state}` }, h('b', null, mark(state, ''), ` Possible loss: ${LOSSES[loss.state] ?? 'unknown'}`), prose(loss.proof), loss.gtidSet && h('code', null, loss.gtidSet));
+  return h('p', { class: `possible-loss ${state}` }, h('b', null, mark(state, ''), ` Possible loss: ${LOSSES[loss.state] ?? 'unknown'}${loss.provisional ? ' so far' : ''}`), prose(loss.proof), loss.gtidSet && h('code', null, loss.gtidSet));
 }
 
 const VERDICTS = { CANDIDATE_VERDICT_CHOSEN: ['good', 'chosen'], CANDIDATE_VERDICT_ELIGIBLE: ['unknown', 'possible'], CANDIDATE_VERDICT_REFUSED: ['critical', 'refused'] };

@@ -99,6 +99,7 @@ class AcknowledgedTransactions:
     found_time: datetime | None = None
     process_ended: bool = False
     log_position: BinlogPosition | None = None
+    unacknowledged_count: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +131,7 @@ class Loss:
     doubt: str = ""
     rivals: tuple[RivalTransactions, ...] = ()
     primary_gtid_set: str = ""
+    provisional: bool = False
 
     @property
     def of_primary(self) -> str:
@@ -140,7 +142,9 @@ class Loss:
         """Return this loss as unknown, for a reason that no later comparison removes. An empty `doubt` is ignored."""
         if not doubt:
             return self
-        return replace(self, state=LossState.UNKNOWN, proof=doubt, transaction_count=None, doubt=doubt)
+        return replace(
+            self, state=LossState.UNKNOWN, proof=doubt, transaction_count=None, doubt=doubt, provisional=False
+        )
 
     def with_doubt_of(self, other: Loss | None) -> Loss:
         """Return this loss with the doubt of `other`, which is another assessment of the same loss."""

@@ -37,7 +37,9 @@ def kill_for_rewind(run: Run) -> Procedure[bool]:
     # `build_tail_search` returns a string if it refuses.
     if why_no_rewind(member, run.policy, run.now) or isinstance(build_tail_search(member, cluster), str):
         return False
-    kill = KillCommand(Step(0, StepKind.KILL, member.key), process=member.record.process)
+    assert member.record.acknowledged is not None
+    count = member.record.acknowledged.unacknowledged_count
+    kill = KillCommand(Step(0, StepKind.KILL, member.key), process=member.record.process, unacknowledged_count=count)
     return run.is_done(StepKind.KILL) or (yield from execute(kill)).done
 
 

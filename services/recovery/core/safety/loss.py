@@ -10,6 +10,8 @@ that contains every acknowledged commit of the old primary. There are three proo
 - Semi-sync: every commit waited for a replica, and enough replicas were read (the same function).
 - Binary log: the agent on the host read the binary log after mysqld had ended (`_bound_by_binary_log`).
 
+A proof by semi-sync is *provisional* ("none so far") while the old primary may still run. Its fence decides.
+
 `docs/reference/safety.md#the-stated-loss` lists their assumptions. In the examples, db1 is the old primary, and db2 and
 db3 are its replicas.
 """
@@ -52,7 +54,7 @@ from services.recovery.core.servers.positions import (
     union_all,
 )
 from services.recovery.core.servers.record import MemberRecord
-from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
+from services.recovery.core.steps.fence import FenceResult, UnacknowledgedCount, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import (
     Comparison,
@@ -96,6 +98,13 @@ _CRASH_ASSUMED: Final = (
 
 A normal shutdown reports success to commits that wait for semi-sync. If mysqld is killed during that shutdown, its log
 looks as after a power loss, which is far likelier.
+"""
+_NO_KILL_ASSUMED: Final = (
+    "it has restarted, so primacy assumes that no KILL QUERY ended such a wait while it was cut off"
+)
+"""An assumption in the loss report for an old MariaDB primary whose count of unacknowledged commits is gone.
+
+A power loss is far likelier than a partition in which a driver ends a commit, followed by a restart.
 """
 _NO_REPLAY: Final = "primacy assumes that the rest of its binary log, which shows no other GTID, is not a replay"
 _ANONYMOUS: Final = "the gtid_mode of the old primary is not ON, so it may have transactions without a GTID"
@@ -343,9 +352,9 @@ def _compute_loss(
     if lost_gtids:
         proof = f"{evidence}; the new primary lacks {lost_gtids.count()} of its transactions"
         return Loss(LossState.BOUNDED, str(lost_gtids), proof, lost_gtids.count(), acknowledged)
-    return Loss(
-        LossState.PROVEN_NONE, "", f"{evidence}; the new primary has all of its transactions", acknowledged=acknowledged
-    )
+    proof = f"{evidence}; the new primary has all of its transactions"
+    may_still_run = acknowledged.until_time is not None and not situation.primary_has_ended
+    return Loss(LossState.PROVEN_NONE, "", proof, acknowledged=acknowledged, provisional=may_still_run)
 
 
 def _bound_by_fence_or_semi_sync(
@@ -412,6 +421,7 @@ def _bound_by_fence_or_semi_sync(
     assumptions = [
         *([] if has_ended else [f"it is fenced before its timeout ends at {moment(timeout_time, '%Y-%m-%d %H:%M')}"]),
         *(["no normal shutdown went unnoticed"] if primary.flavor is Flavor.MYSQL else []),
+        *(["no KILL QUERY ends a waiting commit"] if primary.flavor is Flavor.MARIADB and not has_ended else []),
         *([_NO_OPEN_RESTART] if primary.flavor is Flavor.MARIADB and not is_last_process else []),
     ]
     evidence = f"semi-sync was active (wait count {wait_count}, semi-sync replicas checked: {len(read_replicas)})"
@@ -423,6 +433,7 @@ def _bound_by_fence_or_semi_sync(
         seen_time,
         situation.process_ended,
         _find_received_position(primary, read_replicas),
+        primary.semi_sync.unacknowledged_count if primary.flavor is Flavor.MARIADB else None,
     )
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
 
@@ -703,7 +714,9 @@ def find_unacknowledged_at_fence(
 
 def _build_history(fence: FenceResult, former: Instance) -> FormerPrimaryHistory:
     times = former.reading.last_checked_time, start_time(former)
-    return FormerPrimaryHistory(*times, fence.wrote, fence.was_shut_down, fence.was_waiting, fence.log_end)
+    return FormerPrimaryHistory(
+        *times, fence.wrote, fence.was_shut_down, fence.was_waiting, fence.log_end, fence.unacknowledged
+    )
 
 
 def _why_own_writes_lost(cluster: Cluster, former: Instance, primary: Instance) -> str:
@@ -782,6 +795,8 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
             continue
         if not has_returned and failover.loss is not None and failover.loss.state is LossState.UNKNOWN:
             failover = replace(failover, loss=failover.loss.with_doubt_of(later.loss))
+        if not has_returned and failover.loss is not None and _confirms_no_loss(later):
+            failover = replace(failover, loss=replace(failover.loss, provisional=False))
         has_returned |= later.kind.attaches and later.state.succeeded
         if later.extra is not None and later.loss is not None and later.loss.gtid_set:
             proof = f"corrected by recovery {later.recovery_id}: {later.loss.proof}; {later.extra.reason}"
@@ -795,6 +810,14 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
     return failover
 
 
+def _confirms_no_loss(comparison: Recovery) -> bool:
+    """Return whether a recovery has compared a former primary, and found no transaction that a client saw committed."""
+    loss, extra = comparison.loss, comparison.extra
+    if loss is None or extra is None or not extra.harmless or _NO_KILL_ASSUMED in extra.reason:
+        return False
+    return loss.state is LossState.PROVEN_NONE or bool(extra.never_acknowledged)
+
+
 @dataclass(frozen=True, slots=True)
 class FormerPrimaryHistory:
     """Evidence on whether a former primary has restarted or completed commits between its failover and its fencing.
@@ -802,7 +825,7 @@ class FormerPrimaryHistory:
     Attributes:
         start_time: When the process that was fenced had started; None = not read.
         wrote_since_start: True if that process has written transactions of its own to its binary log; None = not known.
-        was_shut_down, was_waiting, log_end: See `FenceResult`.
+        was_shut_down, was_waiting, log_end, unacknowledged: See `FenceResult`.
     """
 
     fenced_time: datetime | None
@@ -811,6 +834,7 @@ class FormerPrimaryHistory:
     was_shut_down: bool | None = None
     was_waiting: bool | None = None
     log_end: BinlogPosition | None = None
+    unacknowledged: UnacknowledgedCount | None = None
 
 
 def classify_errant(
@@ -897,8 +921,8 @@ def _classify_by_bound(
     doubt, is_possibly_acknowledged = _why_bound_ends(acknowledged, history, mysql=mysql)
     if not doubt:
         reason = "it waited for a replica to receive each commit, and the unacknowledged ones were still waiting"
-        if mysql and not acknowledged.process_ended and _has_started_since(acknowledged, history):
-            reason += f"; {_CRASH_ASSUMED}"
+        if not acknowledged.process_ended and _has_started_since(acknowledged, history):
+            reason += f"; {_CRASH_ASSUMED if mysql else _NO_KILL_ASSUMED}"
         return ExtraTransactions(str(beyond_bound), str(within_bound), reason=reason)
     if is_possibly_acknowledged:
         return ExtraTransactions(possibly_acknowledged=str(extra), reason=doubt)
@@ -923,8 +947,10 @@ def _why_bound_ends(
     wait_end_time = history.start_time if has_restarted else history.fenced_time
     if acknowledged.until_time is not None and wait_end_time >= acknowledged.until_time:
         return "its wait for replicas may have timed out before it stopped or became read-only", True
+    if not has_restarted and not history.was_waiting:
+        return "an operator or an earlier fence has ended its wait for replicas", False
     if not has_restarted:
-        return "" if history.was_waiting else "an operator or an earlier fence has ended its wait for replicas", False
+        return ("", False) if mysql else _why_waits_were_ended(acknowledged, history.unacknowledged)
     if history.wrote_since_start:
         return "it restarted, and was writable afterwards", True
     if history.wrote_since_start is None:
@@ -941,6 +967,30 @@ def _why_bound_ends(
         or position_at_fence.files_after(position_at_failover) != 1
     ):
         return "it may have started more than once, and have taken writes in between", False
+    return "", False
+
+
+def _why_waits_were_ended(
+    acknowledged: AcknowledgedTransactions, at_fence: UnacknowledgedCount | None
+) -> tuple[str, bool]:
+    """Return why a MariaDB primary that kept running may have completed waiting commits, like `_why_bound_ends`.
+
+    Example:
+    1. db1 is cut off with a count of 0, and the commit of 101 waits.
+    2. A driver sends `KILL QUERY` at its timeout. The commit completes, and its client sees success.
+    3. The fence finds a count of 1. It cannot tell which commits those were, so all extra ones count as acknowledged.
+    """
+    before, found_time = acknowledged.unacknowledged_count, acknowledged.found_time
+    if (
+        before is None
+        or at_fence is None
+        or at_fence.count is None
+        or not found_time
+        or at_fence.read_time < found_time
+    ):
+        return "it is not known whether it has completed commits without a replica", False
+    if at_fence.count != before:
+        return "it has completed commits without a replica, as after a KILL QUERY, and clients may have seen them", True
     return "", False
 
 

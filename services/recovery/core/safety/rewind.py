@@ -56,6 +56,8 @@ def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
         return "its wait point is not AFTER_SYNC, so it has committed before it waited"
     if not (server.semi_sync.source_enabled and server.semi_sync.source_status) or _was_fenced(server):
         return "it has been seen not to wait for replicas, or with a fence that completes its commits"
+    if acknowledged.unacknowledged_count not in (None, server.semi_sync.unacknowledged_count):
+        return "it has completed commits without a replica since its failover"
     if not flushes_each_commit(server):  # Its tables could silently lack commits that stay in its log.
         return "it is not known to flush each commit"
     if server.settings is not None and server.settings.binlog_encryption:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from services.recovery.core.model.hooks import HookCall, HookPoint
 from services.recovery.core.model.operations import (
@@ -93,6 +93,14 @@ class FenceCommand(Command):
             yield EffectKind.WAIT_IN_DOUBT
 
 
+@dataclass(frozen=True, slots=True)
+class UnacknowledgedCount:
+    """How many commits a server had completed without a semi-sync acknowledgement at a time; None if unknown."""
+
+    count: int | None
+    read_time: datetime
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FenceResult(StepResult):
     """Result of FENCE.
@@ -102,6 +110,7 @@ class FenceResult(StepResult):
         was_shut_down: Whether MySQL was shut down normally after its last own transaction. None if unknown.
         was_waiting: Whether the semi-sync wait was enabled when the fence began. None if it was not read.
         log_end: The end of the binary log, if the server has not written since its start. None if it was not read.
+        unacknowledged: MariaDB's count from before primacy ended any session there. None if it was not read.
         still_written: Accounts with more privileges can still write there.
         refused: The server is alive, and has refused the connection or a statement.
         locked_out: The server is not read-only, because it cannot commit. But its clients are disconnected and locked
@@ -112,6 +121,7 @@ class FenceResult(StepResult):
     was_shut_down: bool | None = None
     was_waiting: bool | None = None
     log_end: BinlogPosition | None = None
+    unacknowledged: UnacknowledgedCount | None = None
     still_written: bool = False
     refused: bool = False
     locked_out: bool = False

@@ -17,12 +17,14 @@ class KillCommand(Command):
 
     Attributes:
         process: Identifies the process that was the primary. The log of any other process is not rewound.
+        unacknowledged_count: See `AcknowledgedTransactions`. With another count, clients may have seen the commits.
     """
 
     kind = StepKind.KILL
     hold = timedelta(seconds=10)
 
     process: int
+    unacknowledged_count: int | None = None
 
 
 class RewindCommand(Command):

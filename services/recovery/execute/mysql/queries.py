@@ -240,6 +240,7 @@ def read_semi_sync(session: SqlSession, instance: Instance) -> Instance:
         wait_point=words.get("source_wait_point", ""),
         waits_without_replicas=parse_switch(words.get("source_wait_no_replica")),
         clients=_number(words, "source_clients"),
+        unacknowledged_count=_number(words, "source_no_tx"),
         committed_position=committed_position(words) if session.dialect.mariadb else None,
     )
     return replace(instance, semi_sync=semi_sync)

@@ -441,7 +441,7 @@ def _lost(recovery: Recovery) -> Facts:
     if loss is None or not (recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.RESTARTED_PRIMARY):
         return
     if loss.state is LossState.PROVEN_NONE:
-        yield "Loss", "none"
+        yield "Loss", f"none so far; {recovery.failed} is checked when it responds" if loss.provisional else "none"
     elif loss.state is LossState.BOUNDED:
         count = "some" if loss.transaction_count is None else f"up to {loss.transaction_count}"
         yield "Loss", f"{count} transactions, {abbreviated(loss.gtid_set, _MAX_GTID_SET)}"

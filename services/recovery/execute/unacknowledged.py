@@ -1,0 +1,38 @@
+"""Counts the commits that a former MariaDB primary completed without a replica, before a fence adds to them.
+
+`KILL QUERY`, which drivers send at a timeout, ends a commit's wait for semi-sync, and its client sees success. The
+server counts such a commit as unacknowledged. It also counts those whose sessions a fence kills, although their clients
+see an error. So only the count from before the first statement of the first fence shows what clients saw.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from services.recovery.core.steps.fence import UnacknowledgedCount
+from services.recovery.execute.session import Session
+from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
+from services.shared.runtime.clock import utc_now
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+
+class CountsBeforeFences:
+    """The count of each server from when this executor last found it open for writes.
+
+    A new leader has none, and reads a count that includes the earlier fence. Its commits then count as seen by clients.
+    """
+
+    def __init__(self) -> None:
+        self._counts: dict[InstanceKey, UnacknowledgedCount] = {}
+
+    def read(self, session: Session, server: Instance) -> UnacknowledgedCount | None:
+        """Return the count of a server that is about to be fenced; None if it is unknown, or does not apply."""
+        if not session.dialect.mariadb or server.semi_sync.source_enabled is False or server.stalled:
+            return None
+        with suppress(PrivilegeMissing, StatementFailed):
+            if server.key not in self._counts or not session.refusing_variables():
+                count = session.read_semi_sync(server).semi_sync.unacknowledged_count
+                self._counts[server.key] = UnacknowledgedCount(count, utc_now())
+            return self._counts[server.key]
+        return None
