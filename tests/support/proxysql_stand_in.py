@@ -38,7 +38,7 @@ _REPLICATION_COLUMNS = """
     check_type VARCHAR NOT NULL DEFAULT 'read_only',
     comment VARCHAR NOT NULL DEFAULT ''"""
 _IGNORED = ("SET NAMES ", "SET AUTOCOMMIT", "BEGIN", "COMMIT", "ROLLBACK")
-_WITHOUT_EFFECT = ("SET MYSQL-", "LOAD MYSQL VARIABLES", "SAVE MYSQL VARIABLES", "LOAD MYSQL USERS")
+_WITHOUT_EFFECT = ("LOAD MYSQL USERS",)
 _OTHER_TABLES = """
     ATTACH ':memory:' AS monitor;
     CREATE TABLE monitor.mysql_server_ping_log (hostname, port, time_start_us, ping_error);
@@ -78,6 +78,9 @@ class ProxysqlStandIn:
             self._tables.execute(f"CREATE TABLE {table} ({_COLUMNS})")
         for table in ("mysql_replication_hostgroups", "runtime_mysql_replication_hostgroups"):
             self._tables.execute(f"CREATE TABLE {table} ({_REPLICATION_COLUMNS})")
+        for table in ("global_variables", "runtime_global_variables", "disk.global_variables"):
+            self._tables.execute(f"CREATE TABLE {table} (variable_name PRIMARY KEY, variable_value)")
+            self._tables.execute(f"INSERT INTO {table} VALUES ('mysql-query_retries_on_failure', '1')")
         self._tables.executescript(_OTHER_TABLES)
 
     def answer(self, statement: str) -> Answer:
@@ -96,6 +99,13 @@ class ProxysqlStandIn:
                     self._copy("disk.mysql_servers")
                 case "SAVE MYSQL SERVERS FROM RUNTIME":
                     self._copy("mysql_servers", "runtime_mysql_servers")
+                case "LOAD MYSQL VARIABLES TO RUNTIME":
+                    self._copy("runtime_global_variables", "global_variables")
+                case "SAVE MYSQL VARIABLES TO DISK":
+                    self._copy("disk.global_variables", "global_variables")
+                case _ if text.startswith("SET MYSQL-"):
+                    name, value = (part.strip(" '") for part in statement[len("SET ") :].split("=", 1))
+                    return self._execute(f"REPLACE INTO global_variables VALUES ('{name}', '{value}')")
                 case "PROXYSQL READONLY" | "PROXYSQL READWRITE":
                     self._is_read_only = text.endswith("ONLY")
                 case "SHOW GLOBAL VARIABLES LIKE 'READ_ONLY'":

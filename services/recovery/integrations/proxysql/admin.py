@@ -38,6 +38,9 @@ _DESTINATIONS: Final = (
     " UNION SELECT destination_hostgroup FROM mysql_query_rules_fast_routing"
 )
 _READ_ONLY: Final = "SHOW GLOBAL VARIABLES LIKE 'read_only'"
+_RETRIES: Final = "mysql-query_retries_on_failure"
+_SELECT_RETRIES: Final = f"SELECT variable_value FROM runtime_global_variables WHERE variable_name = '{_RETRIES}'"  # noqa: S608
+END_RETRIES: Final = (f"SET {_RETRIES} = 0", "LOAD MYSQL VARIABLES TO RUNTIME", "SAVE MYSQL VARIABLES TO DISK")
 _PING: Final = "SELECT 1"
 _Result = Sequence[Sequence[Any]]
 
@@ -114,6 +117,11 @@ class Admin:
             {int(number) for (number,) in destinations if number is not None},
             any(value == "ON" for _, value in read_only),
         )
+
+    async def repeats_statements(self) -> bool:
+        """Return whether ProxySQL sends a statement outside a transaction again if its connection breaks."""
+        (rows,) = await self._thread.run(lambda: self._read(_SELECT_RETRIES))
+        return [value for (value,) in rows] != ["0"]
 
     async def change(self, *statements: str) -> None:
         def send() -> None:

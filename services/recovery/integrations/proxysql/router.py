@@ -19,7 +19,7 @@ from primacy.recovery.v1.health_pb2 import PreviewProxysqlResponse
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.health import routers as health
-from services.recovery.integrations.proxysql.admin import Admin, AdminRefused, Diagnostics
+from services.recovery.integrations.proxysql.admin import END_RETRIES, Admin, AdminRefused, Diagnostics
 from services.recovery.integrations.proxysql.reach import Reach
 from services.recovery.integrations.proxysql.rows import (
     SAVE,
@@ -65,6 +65,7 @@ class Proxysql:
         self._known = KnownPrimaries(admin.name, RouterReport.KIND_PROXYSQL)
         self._error = ""
         self._is_refusing = False
+        self._retries_refusal = ""
         self._reports: Sequence[RouterReport] = ()
 
     def notice(self) -> None:
@@ -140,6 +141,7 @@ class Proxysql:
             is_urgent = any(comparison.wanted.is_transient for comparison in self._comparisons)
             if monotonic_s() - self._diagnosed_s > self._interval.total_seconds() * (3 if is_urgent else 0.5):
                 await self._diagnose()
+                await self._end_retries()
             reports = [self._known.report(""), *self._doubts()]
             self._is_refusing = False
         except StoreUnavailable as error:
@@ -186,6 +188,22 @@ class Proxysql:
                 configured, saved = self._tables.configured, await self._admin.saved()
                 if any(configured.get(row) != saved.get(row) for row in rows):
                     await self._admin.change(SAVE)
+
+    async def _end_retries(self) -> None:
+        """Keep ProxySQL from repeating statements. A refusal is reported, and does not keep it from routing.
+
+        Example, with ProxySQL's default of one retry:
+        1. db1 commits an autocommit `UPDATE`, db2 receives it, and db1 dies before it has answered.
+        2. ProxySQL holds the statement until db2 is promoted, and sends it again. The client sees one success.
+        """
+        refusal = ""
+        if self._leads() and any(comparison.wanted.may_change for comparison in self._comparisons):
+            try:
+                if await self._admin.repeats_statements():
+                    await self._admin.change(*END_RETRIES)
+            except AdminRefused as error:
+                refusal = str(error)
+        self._retries_refusal = refusal
 
     async def _read(self) -> None:
         tables = await self._admin.tables()
@@ -296,6 +314,9 @@ class Proxysql:
         name, entry, diagnostics = self._admin.name, comparison.wanted.hostgroups, self._diagnostics
         if acts and (removal := monitor_removal((entry.writer, entry.reader), diagnostics.monitored)):
             yield health.report_chooses_writers(name, removal)
+        if self._retries_refusal:
+            evidence = f"{name} may execute a write twice when the primary changes ({self._retries_refusal})"
+            yield health.report_misconfigured(evidence, f"run on its admin interface: {'; '.join(END_RETRIES)}")
         if diagnostics.destinations and entry.writer not in diagnostics.destinations:
             evidence = f"no user and no query rule of {name} leads to the writer hostgroup {entry.writer}"
             yield health.report_misconfigured(

@@ -37,6 +37,7 @@ from tests.support.recovery.proxysql_node import ProxysqlNode
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, RECOVERY, primary, replica
 
 SERVERS = PRIMARY, FIRST, SECOND = primary(reading=READ), *(replica(name, lag=timedelta()) for name in ("r1", "r2"))
+RETRIES = "mysql-query_retries_on_failure"
 P, R1, R2 = (str(server.key) for server in SERVERS)
 IP, IP1, IP2 = (f"127.0.5.{number}:3306" for number in (1, 2, 3))
 
@@ -288,3 +289,25 @@ def test_hostile_name_is_not_quoted() -> None:
 def test_invalid_hostgroups_are_refused(texts: list[str]) -> None:
     with pytest.raises(ValueError, match=r"named twice|is not CLUSTER"):
         require_distinct(tuple(map(ClusterHostgroups.parse, texts)))
+
+
+def retries(proxysql: LabProxysql, table: str = "runtime_global_variables") -> str:
+    return proxysql.sql(f"SELECT variable_value FROM {table} WHERE variable_name = '{RETRIES}'")[0][0]
+
+
+async def test_statements_are_not_repeated_even_after_a_restart_with_stock_variables(proxysql: LabProxysql) -> None:
+    node = ProxysqlNode(proxysql.endpoint, SERVERS)
+    async with node.running():
+        await eventually(lambda: retries(proxysql, "disk.global_variables") == "0", within=20)
+        assert retries(proxysql) == "0"
+        proxysql.sql(f"SET {RETRIES} = 1", "LOAD MYSQL VARIABLES TO RUNTIME")
+        await eventually(lambda: retries(proxysql) == "0", within=20)
+        await reported(node)
+
+
+async def test_variables_stay_unless_the_mode_is_act(proxysql: LabProxysql) -> None:
+    proxysql.add(WRITER, R2)
+    node = ProxysqlNode(proxysql.endpoint, SERVERS, mode=Mode.OBSERVE)
+    async with node.running():
+        await reported(node, f"sends writes to {R2}")
+    assert retries(proxysql) == "1"
