@@ -58,6 +58,7 @@ class Row(enum.Enum):
     RESTART_ENDS_A_FENCE = enum.auto()
     REPLICA_STARTS_WRITABLE = enum.auto()
     FORMER_PRIMARY_STARTS_WRITABLE = enum.auto()
+    REPLICA_IS_FOUND_WRITABLE = enum.auto()
     READ_ONLY_IS_BYPASSED = enum.auto()
 
     FORMER_PRIMARY_RETURNS = enum.auto()

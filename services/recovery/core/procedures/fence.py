@@ -30,16 +30,20 @@ def fence_former_primary(run: Run) -> Procedure[None]:
 
 
 def _try_read_only_alone(run: Run) -> Procedure[bool]:
-    """Set only `read_only` on a writable MariaDB replica or closed primary. Return whether that was enough.
+    """Set only `read_only` on a writable server that stays in service. Return whether that was enough.
 
-    These servers stay in service, so a full fence would do harm. On MariaDB it refuses even the temporary tables of
-    readers, and on MySQL it disables semi-sync.
+    That is a closed primary, a MariaDB replica, or a replica that was writable when it was found. A full fence would
+    do harm: it ends the sessions of readers, on MariaDB it refuses even their temporary tables, and on MySQL it
+    disables semi-sync.
     """
     server = run.subject
     is_primary = run.cluster.role_of(server.key) is Role.PRIMARY  # A power cut may have restored its channel.
     is_replica = bool(server.sources) and not is_primary and server.key not in run.situation().cluster.replaced
     is_closed_primary = run.cluster.is_closed and is_primary
-    if not (server.writable and (is_closed_primary or (is_replica and dialect_of(server).mariadb))):
+    record = run.cluster.record_at(server.key)
+    has_always_been_writable = record is not None and record.role is Role.REPLICA and not record.was_seen_read_only
+    keeps_sessions = is_replica and (dialect_of(server).mariadb or has_always_been_writable)
+    if not (server.writable and (is_closed_primary or keeps_sessions)):
         return False
     return (yield from execute(make_step(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)]))).done
 

@@ -337,6 +337,19 @@ def has_new_process(member: Member, inputs: DecisionInput) -> bool:
     return not is_exempt and match_process(reading, member.record.last_process) is ProcessMatch.OTHER
 
 
+def is_writable_by_default(member: Member, inputs: DecisionInput) -> bool:
+    """The member is writable, was never seen read-only, and is neither a co-primary nor a member of a group."""
+    reading = member.reading
+    assert reading is not None
+    is_exempt = reading.group is not None or reading.co_primary or member.record.server_uuid == inputs.cluster.partner
+    return reading.writable and not (is_exempt or member.record.was_seen_read_only)
+
+
+def is_cluster_at_rest(_: Member, inputs: DecisionInput) -> bool:
+    """The primary takes writes, so no other server is meant to take them in its place, and no recovery is running."""
+    return inputs.primary.takes_writes and inputs.open is None
+
+
 def is_reinstalled(member: Member, _: DecisionInput) -> bool:
     """A server with another UUID responds at the member's address, and has no source."""
     return member.other_server is not None and not member.other_server.sources

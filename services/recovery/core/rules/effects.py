@@ -29,6 +29,7 @@ _REASONS: Final = {
     Row.RESTART_ENDS_A_FENCE: "a restart has ended its fence, and it has the role `{role}`",
     Row.REPLICA_STARTS_WRITABLE: "it is a replica, and has started writable",
     Row.FORMER_PRIMARY_STARTS_WRITABLE: "it is a former primary, and has started writable",
+    Row.REPLICA_IS_FOUND_WRITABLE: "it is a replica, and is writable",
     Row.READ_ONLY_IS_BYPASSED: "privileged clients still write to this former primary",
     Row.FORMER_PRIMARY_CANNOT_REJOIN: "it has the role `{role}`",
     Row.RESTART_IN_A_SPLIT_BRAIN: "it has started writable, and another member may have been promoted",

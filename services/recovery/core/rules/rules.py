@@ -185,6 +185,12 @@ WRITERS: Final = Table[Call](
          " writable before the restart.",
          REPLICAS, UNCONFIRMED, [conditions.takes_writes, conditions.was_primary, conditions.has_new_process],
          effects.fence_server),
+    Rule(Row.REPLICA_IS_FOUND_WRITABLE,
+         "A replica is writable, and primacy has never seen it read-only. primacy makes it read-only, and leaves its"
+         " sessions alone. If you make it writable again, it stays so.",
+         REPLICA, UNCONFIRMED,
+         [conditions.is_writable_by_default, conditions.has_valid_source, conditions.is_cluster_at_rest],
+         effects.fence_server),
     Rule(Row.READ_ONLY_IS_BYPASSED,
          "Privileged clients keep writing on a read-only member that was the primary, so it is fenced.",
          REPLICAS + RIVAL, RESPONDS, [conditions.takes_writes, conditions.is_read_only, conditions.was_primary],

@@ -134,6 +134,11 @@ class MemberRecord:
         return is_proven and self.needs_rebuild and not handling_of(self.drift).needs_backup
 
     @property
+    def was_seen_read_only(self) -> bool:
+        """Whether a process of this replica has ever been confirmed."""
+        return bool(self.process or self.last_process)
+
+    @property
     def needs_rebuild(self) -> bool:
         return self.role in (Role.DIVERGED, Role.COPYING)
 

@@ -597,6 +597,7 @@ REWOUND = {"drift": (Drift(Cause.REWOUND, "0-99-101"),)}
 UNCONFIRMED = recorded(a={"process": 0, "last_process": PROCESS})
 WAS_PRIMARY = replace(UNCONFIRMED, former=SWITCHED.former)
 WRITABLE = replace(A, read_only=False, super_read_only=False)
+NEVER_READ_ONLY = {"record": recorded(a={"process": 0})}
 COPIES = {"rebuild_automatically": True}
 PURGED = replace(UP, executed_gtid_set=gtids(200), purged_gtid_set=gtids(150))
 REFUSED = replica("a", io_state=ThreadState.OFF, io_errno=13114)
@@ -689,6 +690,7 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "a former primary that an operator had made writable restarts writable": (
         (UP, replace(WRITABLE, **RESTARTED)), {"record": WAS_PRIMARY}, Row.FORMER_PRIMARY_STARTS_WRITABLE, FENCE,
     ),
+    "a replica is writable when it is found": ((UP, WRITABLE), NEVER_READ_ONLY, Row.REPLICA_IS_FOUND_WRITABLE, FENCE),
     "privileged clients write to a former primary": (
         (UP, replace(A, read_only_write_time=NOW), B), {"record": SWITCHED}, Row.READ_ONLY_IS_BYPASSED, FENCE,
     ),
@@ -924,6 +926,12 @@ NEAR_MISSES: dict[Row, dict[str, tuple[tuple[Instance, ...], dict[str, Any]]]] =
             (UP, replace(DETACHED, **RESTARTED)),
             {"record": with_facts(WAS_PRIMARY, A, role=Role.RIVAL)},
         ),
+    },
+    Row.REPLICA_IS_FOUND_WRITABLE: {
+        "an operator has made it writable": ((UP, WRITABLE), {"record": UNCONFIRMED}),
+        "it is a co-primary": (WRITABLE_PAIR, NEVER_READ_ONLY),
+        "it does not replicate": ((UP, replica("a", read_only=False, sql_state=ThreadState.OFF)), NEVER_READ_ONLY),
+        "the primary is read-only": ((READ_ONLY, WRITABLE), NEVER_READ_ONLY),
     },
     Row.READ_ONLY_IS_BYPASSED: {"it never was the primary": ((UP, replace(A, read_only_write_time=NOW)), {})},
     Row.FORMER_PRIMARY_RETURNS: {

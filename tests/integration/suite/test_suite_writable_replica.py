@@ -1,0 +1,41 @@
+"""A replica that is writable when primacy finds it does not stay so."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from lab import Flavor, Lab
+from lab.eventually import eventually
+from lab.nodes.outcome import writable
+from lab.nodes.suite import Suite
+from lab.writer import Writer
+from tests.integration.suite.test_suite_rebuild import FLAVORS
+from tests.integration.suite.test_suite_strict_healing import status_has
+
+pytestmark = pytest.mark.timeout(200)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_replica_is_made_read_only_once_and_keeps_its_readers(flavor: Flavor, tmp_path: Path) -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r", flavor=flavor)
+        p, r = fleet
+        await r.execute("SET GLOBAL read_only = OFF")
+
+        async def has_one_writer() -> bool:
+            return await writable([p, r]) == [p]
+
+        with Writer([p]) as writer, r.connect(account=fleet.credentials.app) as reader:
+            async with Suite(fleet, tmp_path, nodes=1) as suite:
+                await suite.settled(fleet)
+                await eventually(has_one_writer, within=30, message=suite.logs)
+                reader.query("SELECT 1")
+                await eventually(lambda: status_has(suite, "A failover now would promote"), within=40)
+
+                await r.execute("SET GLOBAL read_only = OFF")  # An operator's decision.
+                await eventually(lambda: status_has(suite, "is a replica and not read-only"), within=40)
+                assert await writable([p, r]) == [p, r]
+        await fleet.caught_up()
+        assert not await writer.lost_ids(r)
