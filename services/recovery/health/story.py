@@ -823,13 +823,13 @@ def _add_earlier(story: pb.Story, causes: Sequence[Condition], facts: ClusterFac
     if (age := facts.now - promotion.end_time) > _PROMOTION_SHOWN_FOR:
         return
     phrase, former = _phrase_loss(promotion, causes, facts), facts.format_name(promotion.failed)
-    story.nothing_lost = phrase is LossPhrase.NOTHING
+    story.nothing_lost = phrase in (LossPhrase.NOTHING, LossPhrase.NOTHING_SO_FAR)
     loss = phrase.value.format(former=former, count=_get_loss(promotion, facts).transaction_count)
     if phrase is LossPhrase.POSSIBLE and promotion.kind is RecoveryKind.SWITCHOVER:  # It normally loses nothing.
         loss = Sentence.UNEXPECTED_LOSS(loss=loss, recovery=promotion.recovery_id)
     elif phrase is LossPhrase.SOME:
         loss = Sentence.KNOWN_LOSS(loss=loss, recovery=promotion.recovery_id)
-    elif phrase in (LossPhrase.NOTHING, LossPhrase.NONE_FOUND) and any(map(_is_loss, causes)):
+    elif (story.nothing_lost or phrase is LossPhrase.NONE_FOUND) and any(map(_is_loss, causes)):
         loss = Sentence.BEFORE_DAMAGE(loss=loss)
     story.earlier = (Sentence.PROMOTED if promotion.outage is None else Sentence.PROMOTED_WITH_OUTAGE)(
         verb="switched over" if promotion.kind is RecoveryKind.SWITCHOVER else "failed over",

@@ -34,7 +34,8 @@ _CHANNEL_OPTIONS: Final = {
 }
 """Channel options newer than MySQL 5.7, by name without `SOURCE_`, with the version that introduced them."""
 _GENERATES_KEYS: Final = (8, 0, 32)
-SYSTEM_DATABASES: Final = "('mysql', 'sys', 'information_schema', 'performance_schema')"
+SYSTEM_DATABASE_NAMES: Final = ("mysql", "sys", "information_schema", "performance_schema")
+SYSTEM_DATABASES: Final = str(SYSTEM_DATABASE_NAMES)
 """The databases that do not belong to applications, as the operand of `IN`."""
 MASK: Final = "'***'"
 """Placeholder for a secret in a text that is shown."""

@@ -169,6 +169,7 @@ class Instance(Value, frozen=True):
     connection_count: int | None = None
     gtid_read_time: datetime | None = None
     binlog_position_time: datetime | None = None
+    log_filters: str = ""
     errant_gtid_unknown_reason: str = ""
     replica_reports: tuple[ReportedReplica, ...] = ()
     other_cluster_ids: tuple[str, ...] = ()

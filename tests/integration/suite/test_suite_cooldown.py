@@ -24,10 +24,14 @@ pytestmark = pytest.mark.timeout(400)
 
 
 @contextlib.asynccontextmanager
-async def protected(topology: str, flavor: Flavor, directory: Path) -> AsyncIterator[tuple[Suite, Fleet]]:
+async def protected(
+    topology: str, flavor: Flavor, directory: Path, *, behind_proxies: bool = False
+) -> AsyncIterator[tuple[Suite, Fleet]]:
     """Run a node with a healthy cluster that is strict, and may degrade."""
     async with Lab() as lab:
-        fleet = await lab.deploy(topology, flavor=flavor, semi_sync=True, options=["--read-only=ON"])
+        fleet = await lab.deploy(
+            topology, flavor=flavor, semi_sync=True, behind_proxies=behind_proxies, options=["--read-only=ON"]
+        )
         await fleet.primary.execute("SET GLOBAL read_only = OFF")
         async with managed(fleet, directory) as suite:
             await suite.set_policy(durability=Durability.STRICT, degrade_after=timedelta(seconds=5))

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from services.discovery.core.probes.replica_reports import Row, Rows, parse_log_readers, parse_replica_reports
 from services.shared.mysql.binlog import MARIADB_GTID, first_listed_gtid, listed_earlier_gtids
+from services.shared.mysql.dialect import SYSTEM_DATABASE_NAMES
 from services.shared.mysql.process import process_of
 from services.shared.mysql.read_only import parse_switch, read_only_of, tx_read_only_of
 from services.shared.mysql.replication_status import (
@@ -348,6 +349,7 @@ def parse_probe(
         fields["skip_trace"] = _parse_skip_trace(rows.skip_trace, flavor, fields.get("process", previous.process))
     if rows.binary_log is not None:
         fields |= {"binlog_position": _parse_binlog_position(rows.binary_log), "binlog_position_time": now}
+        fields["log_filters"] = _parse_log_filters(rows.binary_log)
     if rows.dump_threads is not None:
         fields["log_readers"] = parse_log_readers(rows.dump_threads)
     if rows.replicas is not None:
@@ -522,6 +524,18 @@ def _infer_mariadb_purged(events: Rows, state: MariadbGtidState) -> str:
 
 def _parse_binlog_position(rows: Rows) -> BinlogPosition | None:
     return BinlogPosition(str(rows[0]["File"]), int(rows[0]["Position"])) if rows else None
+
+
+def _parse_log_filters(rows: Rows) -> str:
+    """Return the options that keep changes of applications out of a binary log, or "" if there are none.
+
+    The common `binlog_ignore_db = mysql` does not count: the accounts of replicas are compared with the primary's.
+    """
+    logged, ignored = (str(rows[0].get(name) or "") if rows else "" for name in ("Binlog_Do_DB", "Binlog_Ignore_DB"))
+    if logged:  # The server then disregards the other option.
+        return f"binlog_do_db = {logged}"
+    has_application_data = any(name not in SYSTEM_DATABASE_NAMES for name in ignored.split(",") if name)
+    return f"binlog_ignore_db = {ignored}" if has_application_data else ""
 
 
 def _normalize_gtid_text(value: object) -> str:

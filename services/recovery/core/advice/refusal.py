@@ -157,6 +157,9 @@ def advise_refused_dry_run(situation: Situation, plan: Plan) -> Advice:
         return by_hand("start or add a replica that is not part of a standby cluster")
     if not _why_loss_refused(plan):
         return _advise_no_candidate(situation.failed)
+    if situation.primary.log_filters:
+        removal = f"remove the filter from the option file of {situation.failed}, restart it, and rebuild its replicas"
+        return by_hand(removal) | by_hand("change loss_rule to allow data loss").when("the filtered data is expendable")
     if situation.policy.awaits_default:
         return Advice.of(WaitUntil("the cluster is protected"))
     if situation.cluster.is_degraded:

@@ -440,6 +440,8 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
         return forbidden
     if has_filters(donor) and list_filters(donor) != list_filters(candidate):
         return "its replication filters exclude some changes"
+    if donor.log_filters not in ("", primary.log_filters):
+        return f"its binary log omits some changes ({donor.log_filters})"
     # A promotion of the donor would have spread its errant transactions too, unless policy forbids that promotion.
     # If errant transactions are only suspected, the donor is used: it may have the only copy of other transactions.
     if cluster.why_banned(donor) and (donor.errant_gtid_set or isinstance(find_own_transactions(donor, primary), Has)):

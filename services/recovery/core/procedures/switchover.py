@@ -44,7 +44,7 @@ from services.recovery.core.procedures.promotion import (
 from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import release_upstreams_steps, why_upstream_stays
-from services.recovery.core.safety.loss import why_crash_may_lose
+from services.recovery.core.safety.loss import why_crash_may_lose, why_unlogged
 from services.recovery.core.servers.positions import (
     find_channel,
     get_executed,
@@ -541,7 +541,8 @@ def _build_plan(situation: Situation, choice: Choice, target_outcome: Outcome) -
     return situation.plan(
         target.key,
         (),
-        _assess_loss(situation, target),
+        # A filter forbids no switchover: its rows stay on the old primary, and removing it takes a restart.
+        _assess_loss(situation, target).with_doubt(why_unlogged(situation.primary)),
         candidates=explain_choice(choice, target_outcome, "the target of the switchover"),
         lost_replicas=tuple(sorted([*target_outcome.lost, *([failed] if follow_refusal else [])])),
         followers=tuple(sorted([*target_outcome.sources, *([failed] if old_primary_follows else [])])),

@@ -152,7 +152,15 @@ def _why_rows_may_be_missing(situation: Situation, successor: Instance) -> str:
 
 
 def _why_incomparable(cluster: Cluster, former: Instance) -> str:
-    return "" if cluster.is_comparable(former) else drift_text(cluster.drift_of(former), former.key)
+    """Return why the GTIDs of a former primary do not stand for all its writes, or "" if they do."""
+    return why_unlogged(former) if cluster.is_comparable(former) else drift_text(cluster.drift_of(former), former.key)
+
+
+def why_unlogged(primary: Instance) -> str:
+    """Return why a primary may have writes that reach no replica, although it acknowledges them; else empty."""
+    if not primary.log_filters:
+        return ""
+    return f"{primary.key} keeps changes out of its binary log ({primary.log_filters}), so no replica has them"
 
 
 def _estimate_primary_loss(
@@ -530,7 +538,7 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
     holders |= {replica.key for replica in situation.direct_replicas if not _is_retired(situation, replica)}
     all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
     is_compared = situation.fenced_gtids is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED
-    is_partial = situation.cluster.handling_of(successor).hides_loss
+    is_partial = situation.cluster.handling_of(successor).hides_loss or bool(why_unlogged(situation.primary))
     # The disk of a degraded primary has the only copy of its writes, so only an operator can declare it lost.
     is_gone = is_absent(situation.primary) and not (situation.cluster.is_degraded and situation.automatic)
     return all_read and (is_compared or is_gone) and not (is_partial or loss.gtid_set)

@@ -295,6 +295,7 @@ FULL = Instance(
     ),
     reported_replicas=(InstanceKey("db2", 3306),),
     log_readers=("cdc@app1",),
+    log_filters="binlog_do_db = app",
     data_center="east",
     region="eu",
     environment="prod",

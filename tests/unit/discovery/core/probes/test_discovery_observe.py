@@ -277,3 +277,19 @@ def test_semi_sync_client_counts_once_only_if_its_threads_show_one_uuid(
 ) -> None:
     source = Instance(key("p"), semi_sync=SemiSync(clients=counted))
     assert with_distinct_clients(source, [{"uuid": uuid} for uuid in uuids]).semi_sync.clients == expected
+
+
+@pytest.mark.parametrize(
+    ("logged", "ignored", "expected"),
+    [
+        ("", "", ""),
+        ("", "mysql,sys", ""),
+        ("", "mysql,private", "binlog_ignore_db = mysql,private"),
+        ("shop", "mysql", "binlog_do_db = shop"),
+    ],
+)
+def test_binary_log_filters_count_unless_they_spare_all_application_data(
+    logged: str, ignored: str, expected: str
+) -> None:
+    status = {"File": "b.000001", "Position": 4, "Binlog_Do_DB": logged, "Binlog_Ignore_DB": ignored}
+    assert probed(binary_log=[status]).log_filters == expected

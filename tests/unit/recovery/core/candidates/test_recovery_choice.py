@@ -83,6 +83,12 @@ def test_replica_that_leaves_out_what_others_have_is_not_promoted() -> None:
     assert planned(primary(), partial, banned).successor == key("a"), "better than nobody"
 
 
+def test_replica_with_a_binary_log_filter_of_its_own_is_no_donor() -> None:
+    ahead = replica("a", 110, log_filters="binlog_do_db = shop")
+    made = planned(primary(), ahead, replica("b", promotion_rule=PREFER))
+    assert (made.successor, made.interim) == (key("a"), None)
+
+
 @pytest.mark.parametrize(("until", "is_donor"), [(gtids(100), True), (gtids(101), False), ("", False)])
 def test_replica_that_was_below_filters_comes_last_and_hands_over_only_later_transactions(
     until: str, is_donor: bool

@@ -10,6 +10,7 @@ import pytest
 
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.safety.loss import FormerPrimaryHistory, classify_errant, is_same_classification
+from services.recovery.core.steps.fence import UnacknowledgedCount
 from services.shared.mysql.extra_transactions import (
     Comparison,
     Has,
@@ -111,6 +112,28 @@ def test_what_was_told_apart_holds_for_exactly_the_same_transactions(
     before: ExtraTransactions | None, holds: bool
 ) -> None:
     assert is_same_classification(before, EXTRA) is holds
+
+
+@pytest.mark.parametrize(
+    ("at_failover", "at_fence", "part"),
+    [
+        pytest.param(7, UnacknowledgedCount(7, NOW), "never_acknowledged", id="the commits still waited"),
+        pytest.param(7, UnacknowledgedCount(8, NOW), "possibly_acknowledged", id="a wait was ended"),
+        pytest.param(7, UnacknowledgedCount(0, NOW), "possibly_acknowledged", id="the count was reset"),
+        pytest.param(7, UnacknowledgedCount(7, NOW - timedelta(days=1)), "unknown", id="read before the failover"),
+        pytest.param(7, None, "unknown", id="not read"),
+        pytest.param(None, UnacknowledgedCount(0, NOW), "unknown", id="recorded by an earlier release"),
+    ],
+)
+def test_mariadb_commits_are_unacknowledged_only_with_an_unchanged_count(
+    at_failover: int | None, at_fence: UnacknowledgedCount | None, part: str
+) -> None:
+    hour, lost = timedelta(hours=1), MariadbGtidSet.parse("0-1-101-105")
+    bound = AcknowledgedTransactions(
+        AcknowledgedState.BOUNDED, "0-1-100", NOW + hour, NOW - hour, unacknowledged_count=at_failover
+    )
+    history = FormerPrimaryHistory(NOW, NOW - 2 * hour, True, was_waiting=True, unacknowledged=at_fence)
+    assert getattr(classify_errant(lost, bound, history), part) == str(lost)
 
 
 def test_nothing_extra_is_harmless() -> None:
