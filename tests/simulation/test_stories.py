@@ -110,7 +110,8 @@ def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing(
                 r" lost; one that stops responding is not\. The cooldown ends early once all servers are healthy\."
                 r" Writes would hang after a failover .*"
                 r" To do: check that p\.dc1:3306 is up and reachable, or restart its mysqld \(keep its data .*"
-                r"Earlier: failed over just now, p\.dc1 -> r\d\.dc\d, ([\d.]+) s without writes, nothing lost so far\. .*",
+                r"Earlier: failed over just now, p\.dc1 -> r\d\.dc\d, ([\d.]+) s without writes,"
+                r" nothing lost so far\. .*",
                 status(fleet),
             )
             assert story

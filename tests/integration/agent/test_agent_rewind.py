@@ -266,6 +266,39 @@ async def _hang_with_waiting_commits(world: World, primary: LabInstance) -> None
 
 
 @pytest.mark.mariadb
+async def test_replaced_primary_that_has_completed_a_commit_is_not_killed_for_a_rewind(
+    lab: Lab, tmp_path: Path
+) -> None:
+    async def asks_for_rewinds() -> bool:
+        report = (await reports(world.suite))[0][old.endpoint]
+        return report.asks_for_rewinds and not report.silent
+
+    async with world_of(lab, tmp_path, Flavor.MARIADB) as world:
+        old = await world.healthy()
+        await world.agent.before_start(old.port)
+        async with world.waiting(old, _CHANGES):
+            world.agent.kill()
+            old.stop()
+            for replica in world.fleet.replicas:
+                await replica.execute("START REPLICA IO_THREAD")
+            await world.command("setting", "set", "recoveries", "on", "--reason", "test")
+            assert (await world.ended(pb.RECOVERY_KIND_DEAD_PRIMARY, old)).epoch, world.logs()
+            await world.command("setting", "set", "recoveries", "off", "--reason", "test")
+            world.agent.start()
+            await eventually(asks_for_rewinds, within=30)
+            old.resume()
+            select = "SELECT id FROM information_schema.processlist WHERE state LIKE '%%semi-sync%%'"
+            (session,) = await eventually(lambda: old.query(select), within=30)
+            await old.execute(f"KILL QUERY {session['id']}")
+            await eventually(lambda: old.query("SELECT 1 FROM app.t WHERE id = 3"), within=30)
+            await world.command("setting", "set", "recoveries", "on", "--reason", "test")
+            fence = await world.ended(pb.RECOVERY_KIND_FENCE, old)
+
+        assert fence.extra.possibly_acknowledged, fence
+        assert (3, 3) in await rows(old)
+
+
+@pytest.mark.mariadb
 async def test_a_commit_that_a_kill_has_completed_keeps_mariadb_out(lab: Lab, tmp_path: Path) -> None:
     async with world_of(lab, tmp_path, Flavor.MARIADB) as world:
         old = await world.healthy()

@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
+import pymysql
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
@@ -14,6 +16,7 @@ from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.outcome import ended_recovery, is_strict_in_force
 from lab.nodes.suite import Suite
+from lab.supervised import supervised
 from lab.writer import Writer
 from services.shared.registry.policy import Durability
 from tests.integration.suite.test_suite_kinds import blocked_by
@@ -53,6 +56,11 @@ async def would_lose_nothing(suite: Suite, primary: LabInstance) -> bool:
     return cluster.primary == primary.endpoint and cluster.rehearsal.loss.state == pb.Loss.STATE_PROVEN_NONE
 
 
+async def acknowledges(replica: LabInstance) -> bool:
+    rows = await replica.query("SHOW GLOBAL STATUS WHERE Variable_name RLIKE 'semi_sync_(replica|slave)_status'")
+    return [row["Value"] for row in rows] == ["ON"]
+
+
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_hosts_that_go_down_one_after_another_are_each_replaced(flavor: Flavor, tmp_path: Path) -> None:
     async with protected("p -> a b", flavor, tmp_path) as (suite, fleet):
@@ -72,3 +80,20 @@ async def test_hosts_that_go_down_one_after_another_are_each_replaced(flavor: Fl
             assert (await run(suite, "setting set recoveries on --reason test")).code == 0
             third = await successor_of(second, suite, fleet, writer)
         assert not await writer.lost_ids(third)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_each_of_three_rebooting_primaries_is_replaced(flavor: Flavor, tmp_path: Path) -> None:
+    async with protected("p -> a b", flavor, tmp_path) as (suite, fleet):
+        primary = fleet.primary
+        with Writer(list(fleet), first_id=10) as writer:
+            await eventually(lambda: writer.count, within=20)
+            for _ in range(3):
+                await eventually(partial(would_lose_nothing, suite, primary), within=60, message=suite.logs)
+                await primary.shutdown()
+                former, primary = primary, await successor_of(primary, suite, fleet, writer)
+                await former.start()
+                async with supervised(former):
+                    await eventually(partial(acknowledges, former), within=90, retry_on=pymysql.MySQLError)
+                await suite.caught_up()
+        assert not await writer.lost_ids(primary)

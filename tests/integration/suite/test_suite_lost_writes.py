@@ -111,9 +111,8 @@ async def test_purge_keeps_the_lost_writes_of_a_returned_primary(flavor: Flavor,
         await fleet.permit(Task.PURGE)
         await write(p, range(1, 9))
         await fleet.caught_up()
-        async with Suite(fleet, tmp_path / "suite", nodes=1) as suite:
+        async with Suite(fleet, tmp_path / "suite", nodes=1, asynchronous=True) as suite:
             await suite.settled(fleet)
-            await suite.set_policy(durability=Durability.ASYNC)
             await r.execute("STOP REPLICA IO_THREAD")
             await write(p, range(9, 29))
             p.kill()
