@@ -52,9 +52,7 @@ async def test_trial_begins_read_only_and_ends_with_a_routed_switchover(lab: Lab
         page = page.replace(f"{server.name}:3306", server.endpoint)
     scripts = "".join(re.findall("```sh(.*?)```", page, re.DOTALL))
     commands = [shlex.split(text) for text in re.findall("^primacy ([^>\n]+)", scripts, re.MULTILINE)]
-    observe, topology, preflight, act, name_cluster, policy, apply, haproxy, script, switchover, status, forget = (
-        commands
-    )
+    observe, topology, preflight, act, name_cluster, apply, haproxy, script, switchover, status, forget = commands
     environment = {**os.environ, "PRIMACY_NODES": f"127.0.0.1:{base_port}"}
 
     async def require(*arguments: str) -> str:
@@ -74,8 +72,7 @@ async def test_trial_begins_read_only_and_ends_with_a_routed_switchover(lab: Lab
 
     async with running(act, tmp_path / "data", base_port):
         await eventually(lambda: require(*name_cluster), within=120)
-        await eventually(lambda: require(*policy), within=120)
-        await require(*apply, "--yes")
+        await eventually(lambda: require(*apply, "--yes"), within=120)
         assert "primacy router haproxy" in (await primacy("access", "invite", "--router", "app1")).err
         configuration = await require(*haproxy, "--relay-port", str(port + 2))
         async with HaProxy(configuration, Path(tempfile.gettempdir()), lua=await require(*script)):

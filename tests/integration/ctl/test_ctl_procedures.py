@@ -58,9 +58,6 @@ class Operator:
         block = self._filled_in(block).replace("/etc/primacy", str(host.config_file.parent))
         return "".join([await self._command(host, line) for line in block.splitlines()])
 
-    async def sql(self, block: str) -> None:
-        await self.primary.execute(*self._filled_in(block).split(";\n")[:-1])
-
     async def eventually(self, host: Host, block: str) -> str:
         """Repeat commands until they succeed."""
 
@@ -93,6 +90,9 @@ class Operator:
                 host.start()
             case ["primacy", "join", _, "--site", _, "--token", token, *options]:
                 await host.join(self.nodes[0], token, *options)
+            case ["primacy", *arguments, "|", "mysql"]:
+                script = await self._command(host, shlex.join(["primacy", *arguments]))
+                await self.primary.execute(*script.split(";\n")[:-1])
             case ["primacy", *arguments]:
                 done = await host.run(*arguments)
                 assert done.code == 0, f"{line}: {done}"
@@ -185,15 +185,18 @@ async def upgrade(operator: Operator) -> None:
         await operator.shell(node, commands)
 
 
-async def rotate_passwords(operator: Operator, flavor: Flavor) -> None:
-    add_mysql, add_mariadb, files, remove_mysql, remove_mariadb, check = blocks("Rotate the passwords")
-    old = operator.fleet.credentials
-    operator.values = {"10.%": "%", "'OLD'": f"'{old.management.password}'", "OLD_READER": old.reader.password}
-    await operator.sql(add_mysql if flavor is Flavor.MYSQL else add_mariadb)
+async def rotate_passwords(operator: Operator) -> None:
+    add, files, remove, check = blocks("Rotate the passwords")
+    first = operator.nodes[0]
+    for name in ("new", "new_reader"):
+        (first.directory.parent / name).touch(mode=0o600)
+        (first.directory.parent / name).write_text(f"{name}-password\n")
+    operator.values = {"/root": str(first.directory.parent)}
+    await operator.shell(first, add)
     for node in operator.nodes:
         await operator.shell(node, files)
-    await operator.sql(remove_mysql if flavor is Flavor.MYSQL else remove_mariadb)
-    await operator.eventually(operator.nodes[0], check)
+    await operator.shell(first, remove)
+    await operator.eventually(first, check)
 
 
 async def replace_node(operator: Operator, hosts: Hosts) -> None:
@@ -222,7 +225,7 @@ async def test_nodes_are_maintained_and_all_are_lost_after_a_switchover(lab: Lab
         first, archive = operator.nodes[0], {"/backup": str(tmp_path), "/root": str(tmp_path)}
         (tmp_path / "passphrase").write_text("correct horse battery staple\n")
         async with application.undisturbed(fleet["p"]):
-            await rotate_passwords(operator, Flavor.MYSQL)
+            await rotate_passwords(operator)
             await upgrade(operator)
             await replace_node(operator, hosts)
             operator.values = archive
@@ -258,7 +261,7 @@ async def test_remaining_node_continues_with_a_living_and_with_a_dead_primary(la
     async with installed(fleet, hosts, "db-a") as (operator, application):
         (node,) = operator.nodes
         async with application.undisturbed(fleet["p"]):
-            await rotate_passwords(operator, Flavor.MARIADB)
+            await rotate_passwords(operator)
             before = await operator.published(node)
             await operator.shell(node, inspect + recover)
             assert int((await operator.published(node))["epoch"]) > int(before["epoch"])
@@ -292,7 +295,7 @@ async def test_copy_of_a_removed_node_opens_no_port(lab: Lab, hosts: Hosts, tmp_
             async with thief.watching(node) as stream_ended:
                 await operator.eventually(node, remove)
                 assert await asyncio.wait_for(stream_ended, WITHIN_S) == "CERTIFICATE_REFUSED"
-            await rotate_passwords(operator, Flavor.MYSQL)
+            await rotate_passwords(operator)
             (token,) = re.findall(r"primacy_join_[\w-]+", await operator.shell(node, invite))
             assert await thief.redeem_with_stolen_key(node, token) == "this key was revoked, or has another certificate"
             operator.nodes.append(hosts.new("db-b"))
