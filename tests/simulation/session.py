@@ -493,6 +493,9 @@ class ModelSession(port.Session):
     def has_waiting_commits(self) -> bool:
         return self._look(lambda server: bool(server.waiting_commits))
 
+    def waiting_statements(self) -> set[int]:
+        return set()  # The model logs an event also while commits wait, so `ReleaseCommits` alone releases them.
+
     def wait_cause(self) -> WaitCause | None:
         return self._look(rows.wait_cause)
 

@@ -260,7 +260,9 @@ def _semi_sync(instance: Instance) -> Span:
     if sides.source_enabled and (not instance.channels_in_use or sides.clients):
         roles["waits"] = sides.source_status
     if sides.replica_enabled and instance.channels_in_use:
-        roles["acks"] = sides.replica_status
+        # MariaDB reports that status also while it cannot connect.
+        is_connected = any(channel.io_state is ThreadState.ON for channel in instance.channels_in_use)
+        roles["acks"] = sides.replica_status and is_connected
     if not roles or instance.reading.has_failed:
         return dim("-")
     return Span(", ".join(roles)) if all(roles.values()) else warn("inactive")

@@ -34,7 +34,7 @@ from services.recovery.core.safety.durability import (
 from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.core.steps.configure import record_degradation_step
 from services.recovery.ports import JournalRefused, JournalUnavailable
-from services.shared.registry.durability import why_not_in_force
+from services.shared.registry.durability import are_commits_waiting, why_not_in_force
 from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
@@ -54,6 +54,8 @@ _DISCONNECTED_S: Final = 5.0
 _MAX_PAUSE_S: Final = 600.0
 _MAX_TRIAL_PAUSE_S: Final = 6 * 3600.0
 """The most seconds between trials of the default durability. A replica that is far away fails every one of them."""
+_HANGING_S: Final = 5.0
+"""The most seconds between checks, and between repeated corrections, while commits wait for a replica."""
 _PROGRESS: Final = ("read_time", "wait_start_time", "committed_position", "unacknowledged_count")
 """The fields of `SemiSync` that can change with each commit."""
 
@@ -144,6 +146,7 @@ class DurabilityKeeper:
         members = [
             (
                 (server.key, server.reading.has_failed, server.read_only, server.sources, server.replicating),
+                are_commits_waiting(server),
                 (server.data_center, server.downtime, has_restarted_or_changed_role(situation, server)),
                 self._state.option_files.get(server.key),
                 altered(server.semi_sync, **dict.fromkeys(_PROGRESS)),
@@ -190,10 +193,16 @@ class DurabilityKeeper:
         record = self._state.primaries.get(cluster_id)
         if record is None or not (record.degrade_time or self._node.policies.policy(cluster_id).is_strict):
             return _ROUTINE_S
+        if self._are_commits_waiting(record):
+            return _HANGING_S
         has_replica = bool(find_replicas_in_service(self._node.situation(record.endpoint)))
         if record.degrade_time:
             return _CATCH_UP_S if has_replica else _ROUTINE_S
         return _ROUTINE_S if has_replica else _DISCONNECTED_S
+
+    def _are_commits_waiting(self, record: ClusterRecord) -> bool:
+        primary = self._state.snapshot.at(record.endpoint)
+        return primary is not None and are_commits_waiting(primary)
 
     async def _check(self, primary: ClusterRecord, schedule: _Schedule) -> bool:
         """Check a cluster's semi-synchronous settings; return whether no further check is needed for now.
@@ -265,7 +274,10 @@ class DurabilityKeeper:
         """
         now_s, attempt = monotonic_s(), (steps, self._state.registry.policy_revision)
         is_repeated = attempt == schedule.attempted
-        if is_repeated and now_s < schedule.retry_s:
+        retry_s = schedule.retry_s
+        if self._are_commits_waiting(primary):
+            retry_s -= max(schedule.retry_pause_s - _HANGING_S, 0.0)
+        if is_repeated and now_s < retry_s:
             return False
         if not self._report_difference(primary.cluster_id):
             return False

@@ -28,6 +28,7 @@ from services.recovery.core.servers.positions import has_applied_relay_log, has_
 from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.interpreter import await_replicating
+from services.recovery.execute.received_commits import end_waits_of_received_commits
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import ServerTimeout
@@ -55,6 +56,9 @@ def configure(work: AnyWork) -> StepResult:
                 _commit_empty_transaction(work)
             elif isinstance(operation, TimeCommits):
                 _time_commits(work, operation)
+            elif isinstance(operation, ReleaseCommits):
+                end_waits_of_received_commits(work)
+                work.send_all((operation,), step.operations[index + 1 :])
             elif isinstance(operation, InjectEmpty):
                 _commit_with_gtid(work, operation)
             elif isinstance(operation, EndDegradation):

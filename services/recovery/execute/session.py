@@ -695,6 +695,10 @@ class Session(ABC):
         """Return whether a thread is in the wait for an acknowledgement, also if it was released and has not run."""
 
     @abstractmethod
+    def waiting_statements(self) -> set[int]:
+        """MariaDB: return the query IDs of the statements that wait for an acknowledgement."""
+
+    @abstractmethod
     def wait_cause(self) -> WaitCause | None:
         """Return what its writes have been waiting for; None: they do not."""
 

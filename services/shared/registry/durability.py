@@ -8,7 +8,7 @@ from typing import Final
 
 from services.shared.registry.policy import Durability, value_text
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import SemiSync
+from services.shared.topology.server import SemiSync, WaitCause
 
 NO_FALLBACK: Final = timedelta(hours=1)
 """A semi-sync timeout of at least this length expresses that the primary must never fall back."""
@@ -30,6 +30,14 @@ def never_falls_back(state: SemiSync) -> bool:
     """Return whether the commits of a primary wait for replicas without end."""
     waits = state.source_enabled and state.source_status and state.waits_without_replicas is not False
     return bool(waits) and (state.timeout or timedelta()) >= NO_FALLBACK
+
+
+def are_commits_waiting(primary: Instance) -> bool:
+    """Return whether the commits of a responding, writable server wait for a replica, or would without end."""
+    is_seen_waiting = primary.commit_wait is not None and primary.commit_wait.cause is WaitCause.SEMI_SYNC
+    return primary.writable and (
+        is_seen_waiting or (never_falls_back(primary.semi_sync) and primary.semi_sync.lacks_replicas)
+    )
 
 
 def outside_replica_ids(primary: Instance, members: Collection[Instance]) -> list[int]:

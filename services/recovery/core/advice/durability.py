@@ -14,7 +14,7 @@ from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.safety.degradation import find_replicas_in_service
+from services.recovery.core.safety.degradation import are_received_commits_waiting, find_replicas_in_service
 from services.recovery.core.safety.durability import find_awaited_servers, why_unattainable
 from services.recovery.core.servers.positions import find_channel, uses_file_position
 from services.shared.advice.advice import (
@@ -45,6 +45,10 @@ def _advise_semi_sync_replica(problem: Problem, primary: Instance, inputs: Decis
     If the servers that commits wait for all have unusable data, or are all indirect replicas, the first of them is
     rejoined or rebuilt. Otherwise the advice of analysis applies.
     """
+    if inputs.cluster.policy.durability and are_received_commits_waiting(inputs.situation(primary.key)):
+        gate = dry_runs.advise_opening_gate(inputs, RecoveryKind.RECONCILE, primary.key)
+        release = Advice.of(WaitUntil("primacy has completed the commits that a replica has received"))
+        return gate or release | problem.manual.when("this persists")
     awaited = find_awaited_servers(inputs.situation(primary.key)) if inputs.open is None else []
     roles = {inputs.cluster.role_of(server.key) for server in awaited}
     is_unusable = awaited and all(
@@ -64,6 +68,10 @@ def _advise_refused_replica(primary: Instance, inputs: DecisionInput) -> Advice:
         channel = find_channel(replica, primary.key)
         if replica.reading.last_check_valid and channel is not None and channel.io_errno in ACCOUNT_ERRORS:
             remedy = f"repair the login of {replica.key} (error {channel.io_errno}): {refused_login_remedy(channel)}"
+            remedy += (
+                "; a logged change of the account would wait like every commit, so make it with `sql_log_bin = 0`,"
+                " and repeat it with logging afterwards"
+            )
             restart = advised.restart_replication(replica.key, dry_runs.get_channel_argument(channel.name, replica))
             return by_hand(remedy).then(restart)
     return NO_ADVICE

@@ -972,6 +972,16 @@ class Kill(Operation, frozen=True, tag="Kill"):
         return tuple(f"{verb} {connection_id:d}" for connection_id in self.connection_ids)
 
 
+class KillStatement(Operation, frozen=True, tag="KillStatement"):
+    """MariaDB: kills one statement by its query ID, and never a later statement of the same session."""
+
+    repeatable: ClassVar[bool] = False
+    query_id: int
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"KILL QUERY ID {self.query_id:d}",)
+
+
 class KillIdle(Operation, frozen=True, tag="KillIdle"):
     """Kills sessions, each only if it has received no command since it was read. The server checks that itself.
 

@@ -34,7 +34,12 @@ from services.recovery.core.model.step import RecoveryState, Step, StepKind, Ste
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.safety.default_durability import is_on_trial, trial_step, with_default_on_trial
-from services.recovery.core.safety.degradation import find_replicas_nearly_in_sync, is_still_degraded, why_interrupted
+from services.recovery.core.safety.degradation import (
+    are_received_commits_waiting,
+    find_replicas_nearly_in_sync,
+    is_still_degraded,
+    why_interrupted,
+)
 from services.recovery.core.safety.durability import (
     applier_waits_forever,
     choose_semi_sync,
@@ -74,7 +79,7 @@ _FAST_TIMERS: Final = altered(_TIMERS, heartbeat_period=timedelta(milliseconds=2
 
 def reconcile_settings(run: Run) -> Procedure[None]:
     """Remove every difference that can be removed now."""
-    yield from _undo_interrupted_steps(run, (step for step in run.recovery.steps if step.state is StepState.UNKNOWN))
+    yield from undo_interrupted_steps(run, (step for step in run.recovery.steps if step.state is StepState.UNKNOWN))
     keys = [member.key for member in run.situation().servers if not member.reading.has_failed]
     if run.cluster.remembered.strict and run.recovery.failed in keys:  # The replicas are compared with this reading.
         keys.remove(run.recovery.failed)
@@ -95,12 +100,12 @@ def reconcile_settings(run: Run) -> Procedure[None]:
             result = yield from execute(step)
         except Abort:  # The failover that cancels this may be refused, and would then leave the threads stopped.
             if step.instance and not instance_of(run.snapshot, step.instance).reading.has_failed:
-                yield from _undo_interrupted_steps(run, [step])
+                yield from undo_interrupted_steps(run, [step])
             raise
         if not result.done:
             errors.append(f"{step.instance} ({step.purpose}): {result.error}")
             # The slice has the failed step as it was recorded. Step numbers start at 1.
-            yield from _undo_interrupted_steps(run, run.recovery.steps[result.number - 1 : result.number])
+            yield from undo_interrupted_steps(run, run.recovery.steps[result.number - 1 : result.number])
         plan = plan_reconcile(run.situation())
 
     for server, options in _list_required_options(situation := with_default_on_trial(run.situation())):
@@ -112,7 +117,7 @@ def reconcile_settings(run: Run) -> Procedure[None]:
     run.end(RecoveryState.FAILED if error else RecoveryState.SUCCEEDED, error)
 
 
-def _undo_interrupted_steps(run: Run, interrupted_steps: Iterable[Step]) -> Procedure[None]:
+def undo_interrupted_steps(run: Run, interrupted_steps: Iterable[Step]) -> Procedure[None]:
     """Start the threads that steps may have left stopped, and restore `super_read_only`."""
     yield Together(
         [
@@ -223,7 +228,8 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
     if is_degraded:
         yield from _end_degradation_steps(situation, primary_goal)
     has_reconnected = any(step.get_operations(StopReplica) for step in situation.steps)
-    if has_enough and primary.semi_sync.source_enabled and has_reconnected and primary.writable:
+    may_be_stuck = has_reconnected or (durability is not None and are_received_commits_waiting(situation))
+    if has_enough and primary.semi_sync.source_enabled and may_be_stuck and primary.writable:
         yield release_commits_step(primary)
     for server, goal in goals if durability is not None else ():
         is_reached = goal.source == bool(server.semi_sync.source_enabled)

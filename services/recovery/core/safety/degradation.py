@@ -41,7 +41,7 @@ from services.recovery.core.safety.durability import (
 from services.recovery.core.servers.positions import get_executed, get_received, has_received, subtract_if_known
 from services.shared.group_version import GroupVersion
 from services.shared.mysql.gtid import MysqlGtidSet
-from services.shared.registry.durability import never_falls_back
+from services.shared.registry.durability import are_commits_waiting, never_falls_back
 from services.shared.registry.items import moment
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -203,3 +203,14 @@ def find_replicas_nearly_in_sync(situation: Situation) -> list[Instance]:
     """Return the semi-sync replicas in service that have received the primary's binary log as of its last probe."""
     primary, replicas = situation.primary, filter(is_acknowledging, find_replicas_in_service(situation))
     return [replica for replica in replicas if has_received(replica, primary.key, primary.binlog_position)]
+
+
+def are_received_commits_waiting(situation: Situation) -> bool:
+    """Return whether commits wait for an acknowledgement, although enough semi-sync replicas seem to have them.
+
+    A replica never acknowledges what it has received before its semi-sync connection began.
+    """
+    primary = situation.primary
+    if primary.semi_sync.lacks_replicas or not are_commits_waiting(primary):
+        return False
+    return len(find_replicas_nearly_in_sync(situation)) >= (primary.semi_sync.wait_for_replica_count or 1)

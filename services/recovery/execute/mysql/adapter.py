@@ -73,6 +73,7 @@ class MysqlSession(SqlSession):
     application_activity = queries.application_activity
     count_commit_waits = queries.count_commit_waits
     has_waiting_commits = queries.has_waiting_commits
+    waiting_statements = queries.waiting_statements
     wait_cause = queries.wait_cause
     uncommitted = queries.uncommitted
     prepared_count = queries.prepared_count

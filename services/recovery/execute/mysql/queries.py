@@ -1036,6 +1036,11 @@ def has_waiting_commits(session: SqlSession) -> bool:
     return any(_new_word(row) == "source_wait_sessions" and int(row["Value"]) for row in session.query(_STATUS)[0])
 
 
+def waiting_statements(session: SqlSession) -> set[int]:
+    select = "SELECT QUERY_ID AS id FROM information_schema.processlist WHERE STATE LIKE 'Waiting for semi-sync ACK%'"
+    return {int(row["id"]) for row in session.query(select)[0]}
+
+
 def wait_cause(session: SqlSession) -> WaitCause | None:
     return commit_waits.wait_cause(session.query(commit_waits.select_sessions(session.dialect))[0], log_locked=True)
 
