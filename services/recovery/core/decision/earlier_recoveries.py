@@ -31,9 +31,10 @@ from services.recovery.core.decision.registry_gates import Closed, GateContext
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.operations import StopReplica, Threads, find_started_threads
-from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.recovery import PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import STOP_PENDING, RecoveryKind, RecoveryState, StepState
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
+from services.shared.registry.durability import are_commits_waiting
 from services.shared.registry.items import moment
 from services.shared.registry.policy import value_text
 from services.shared.topology.key import InstanceKey
@@ -258,10 +259,43 @@ def _list_io_thread_restarts(context: GateContext) -> Iterator[tuple[Recovery, d
 _OUTCOMES: Final = {RecoveryState.SUCCEEDED_WITH_LOSSES: "partly succeeded", RecoveryState.CANCELLED: "was cancelled"}
 
 
+_MAX_PAUSE_WHILE_COMMITS_WAIT: Final = timedelta(seconds=30)
+"""A rejoin or a rebuild may be the only way to a semi-sync replica, so its backoff must not grow to hours."""
+_MAX_GIVING_WAY: Final = timedelta(seconds=15)
+"""How long a preempted rebuild waits for the recovery that has preempted it, which may no longer be needed."""
+
+
+def _give_way(finding: Finding, context: GateContext) -> Closed | None:
+    """Block a rebuild that was just preempted, until another recovery has run.
+
+    Otherwise it could start again before the end of a degradation, which would then cancel it again.
+    """
+    of_cluster = (record for record in context.records if record.recovery.cluster_id == finding.cluster_id)
+    last = max(of_cluster, key=lambda record: record.close_time or context.now, default=None)
+    if last is None or last.close_time is None or last.recovery.kind is not RecoveryKind.REBUILD:
+        return None
+    until = last.close_time + _MAX_GIVING_WAY
+    if not last.recovery.cancelled_by.startswith(PREEMPTED_BY) or context.now >= until:
+        return None
+    reason = f"{last.recovery.cancelled_by} has interrupted a rebuild, and runs first"
+    return Closed(BlockerKind.RECOVERY_OPEN, reason, Advice.of(WaitUntil("it has ended")), until)
+
+
+def _are_commits_waiting(context: GateContext) -> bool:
+    primary = context.cluster.primary
+    return primary is not None and primary.reading is not None and are_commits_waiting(primary.reading)
+
+
 def check_back_off(finding: Finding, context: GateContext) -> Closed | None:
     """Block a recovery after a failed attempt of the same kind, until the retry time recorded for the server."""
+    if finding.recovery is RecoveryKind.REBUILD and (closed := _give_way(finding, context)):
+        return closed
     member = context.cluster.record_at(finding.instance) or context.unrecorded
     until = member.next_try_time if member is not None and member.failed_kind is finding.recovery else None
+    if until is not None and until != UNTIL_ACKNOWLEDGED and _are_commits_waiting(context):
+        last_attempt = find_last_attempt(finding, context)
+        if last_attempt is not None and last_attempt.end_time is not None:
+            until = min(until, last_attempt.end_time + _MAX_PAUSE_WHILE_COMMITS_WAIT)
     if member is None or until is None or _get_evidence_time(finding, context) >= until:
         return None
     outcome, acknowledge = "the last attempt did not succeed", advised.acknowledge(finding.instance)

@@ -1135,6 +1135,33 @@ def test_neither_a_fence_nor_a_lock_shows_that_a_member_has_diverged(kind: Recov
     assert Row.REJOIN_HAS_FAILED not in decision.rows
 
 
+@pytest.mark.parametrize(("old_primary", "is_repeated"), [(BLOCKED, True), (UP, False)], ids=["hang", "work"])
+def test_failed_rejoin_is_repeated_soon_while_commits_hang(old_primary: Instance, is_repeated: bool) -> None:
+    kind, end_time = RecoveryKind.REJOIN, utc_now() - timedelta(seconds=31)
+    pause = {"failed_kind": kind, "failures": 12, "next_try_time": utc_now() + timedelta(hours=1)}
+    node = node_with(old_primary, DETACHED, record=recorded(Role.LEFT, a=pause))
+    attempt = Recovery("f", kind, CLUSTER, A.key, state=RecoveryState.FAILED, end_time=end_time)
+    node.node_state.change_records([JournalRecord(attempt, False, 7, 1, close_time=end_time)], first=True)
+    assert (node.app.decisions.decision_for(CLUSTER).procedure is not None) == is_repeated
+
+
+@pytest.mark.parametrize(
+    ("age_s", "has_other_run", "gives_way"), [(1, False, True), (1, True, False), (20, False, False)]
+)
+def test_preempted_rebuild_lets_the_other_recovery_run_first(age_s: int, has_other_run: bool, gives_way: bool) -> None:
+    node = node_with(UP, BRANCHED, record=recorded(Role.COPYING), rebuild_automatically=True)
+    rebuild = Recovery("r", RecoveryKind.REBUILD, CLUSTER, A.key, cancelled_by=f"{PREEMPTED_BY}{P}")
+    ended = [rebuild, Recovery("c", RecoveryKind.RECONCILE, CLUSTER, P)][: 1 + has_other_run]
+    close_times = (utc_now() - timedelta(seconds=age_s), utc_now())
+    records = [
+        JournalRecord(recovery, False, 7, 1, close_time=time)
+        for recovery, time in zip(ended, close_times, strict=False)
+    ]
+    node.node_state.change_records(records, first=True)
+    decision = node.app.decisions.decision_for(CLUSTER, durability_differs=True)
+    assert decision.procedure.kind is (RecoveryKind.RECONCILE if gives_way else RecoveryKind.REBUILD)
+
+
 def test_only_an_operator_cancels_for_good() -> None:
     assert failed(RecoveryKind.REJOIN, 1, cancelled_by="ada").next_try_time == UNTIL_ACKNOWLEDGED
     assert failed(RecoveryKind.REJOIN, 1, cancelled_by=f"{PREEMPTED_BY}p").next_try_time is None
