@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import reduce
 from uuid import UUID
 
+from services.recovery.core.cluster.member import is_receiving
 from services.recovery.core.cluster.situation import Situation, as_unreachable, instance_of
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
@@ -49,7 +50,8 @@ def plan(
         situation.catch_up_timeout,
         situation.cluster,
         side_effects,
-        has_agent=situation.has_agent and not model.crashes,  # The whole host may crash, with its agent.
+        # The whole host may crash, with its agent.
+        has_agent=situation.has_agent and not (model.crashes or _is_still_shutting_down(situation)),
     )
     commands = deque(machine.start(snapshot, now).commands)
     while commands:
@@ -81,6 +83,18 @@ def plan(
         proof = f"none if the agent of {situation.failed} can read its binary log, which this plan assumes"
         decision = replace(decision, loss=Loss(LossState.UNKNOWN, proof=proof))
     return replace(decision, steps=steps)
+
+
+def _is_still_shutting_down(situation: Situation) -> bool:
+    """Return whether a primary refuses clients for its shutdown, and still serves replicas.
+
+    Its agent can neither fence it nor read its binary log yet. A failover that relied on the agent would stop the IO
+    threads, which then cannot reconnect, before the heartbeat that proves that they have received everything.
+    """
+    replicas = (replica for replica in situation.direct_replicas if replica.reading.last_check_valid)
+    return situation.primary.reading.shutting_down and any(
+        is_receiving(replica, situation.failed) for replica in replicas
+    )
 
 
 def _build_recovery(situation: Situation) -> Recovery:
