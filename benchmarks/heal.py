@@ -26,7 +26,6 @@ from typing import Final
 
 import grpc
 import pymysql
-from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from benchmarks.agent_copy import measure_copies
@@ -35,6 +34,7 @@ from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.agent import Agent, agent_of
 from lab.nodes.command_line import primacy
+from lab.nodes.outcome import counts_as_healthy
 from lab.nodes.suite import Suite
 from lab.rebuild_hook import DatabaseHost, rebuild_hook
 from lab.replication import executed_gtids
@@ -171,7 +171,7 @@ async def _healthy(fleet: Fleet, suite: Suite, restarted: LabInstance | None = N
         if restarted is not None and restarted.flavor is Flavor.MYSQL:
             await restarted.start(persisted=True)
         (cluster,) = (await suite.node(1).health()).clusters
-        if cluster.verdict != health_pb2.VERDICT_HEALTHY:
+        if not counts_as_healthy(cluster):
             await asyncio.sleep(0.1)
             return []
         (entry,) = (await suite.node(1).primaries()).values()

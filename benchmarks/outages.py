@@ -28,7 +28,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Final, TypeVar
 
 import pymysql
-from primacy.recovery.v1 import health_pb2, recovery_pb2
+from primacy.recovery.v1 import recovery_pb2
 from pymysql.cursors import DictCursor
 
 from benchmarks.report import percentile, progress, report, report_value, table
@@ -178,8 +178,7 @@ async def _run(sites: Sites, case: Case, clients: dict[str, Host], figures: Figu
 
 async def _is_ready(sites: Sites, case: Case) -> bool:
     """Return whether the cluster is healthy, and its primary waits as the durability requires."""
-    health = await sites.call(Api.health)
-    assert health.verdict == health_pb2.VERDICT_HEALTHY, health.summary
+    await sites.call(Api.require_health)
     primary = await sites.primary()
     side = "master" if primary.mariadb else "source"
     waits_for_ever = int(await primary.variable(f"rpl_semi_sync_{side}_timeout")) > _PATIENCE_S * 1000

@@ -36,7 +36,7 @@ from pathlib import Path
 from typing import Final
 
 import grpc
-from primacy.recovery.v1 import health_pb2, recovery_pb2
+from primacy.recovery.v1 import recovery_pb2
 
 from benchmarks.report import percentile, progress, report, table
 from lab import Flavor, Fleet, Lab, LabInstance
@@ -46,6 +46,7 @@ from lab.haproxy import OLDEST, Crowd
 from lab.nodes.agent import agent_of
 from lab.nodes.behind_haproxy import haproxy_of
 from lab.nodes.command_line import primacy
+from lab.nodes.outcome import counts_as_healthy
 from lab.nodes.suite import Suite
 from lab.pooled_application import PooledApplication, through_proxy, with_client
 from lab.supervised import supervised
@@ -107,7 +108,7 @@ class Installation:
 
         async def is_healthy() -> bool:
             clusters = (await (await self.suite.leader()).health()).clusters
-            return all(cluster.verdict == health_pb2.VERDICT_HEALTHY for cluster in clusters)
+            return all(map(counts_as_healthy, clusters))
 
         await self.suite.settled(self.fleet, primary=await self.primary())
         await eventually(is_healthy, within=_PATIENCE_S, message=self.suite.logs)

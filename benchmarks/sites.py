@@ -243,7 +243,7 @@ async def _await_protection(sites: Sites, *, accepts_loss: bool = False) -> None
         health = await sites.call(Api.health)
         if accepts_loss and health.verdict == health_pb2.VERDICT_CRITICAL:
             await sites.command("acknowledge --all --reason exported")
-        assert health.verdict == health_pb2.VERDICT_HEALTHY, health.summary
+        await sites.call(Api.require_health)
         primary = await sites.primary()
         rows = {write.row for write in sites.ledger.since(since) if write.routed and write.server == primary.endpoint}
         return all([rows & await server.rows() for server in sites.servers])

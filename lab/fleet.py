@@ -104,6 +104,8 @@ async def _note_placement(instance: LabInstance) -> None:
     guard = "super_read_only" if instance.flavor is Flavor.MYSQL else "read_only"
     write = f"REPLACE INTO lab.placement (data_center) VALUES ('{instance.data_center}')"
     statements: tuple[str, ...] = ("SET SESSION sql_log_bin = 0", write)
-    if instance.spec.source is not None:
+    # MariaDB lets root write anyway, and after a `SET` it would no longer show that it has started read-only.
+    is_exempt = instance.flavor is Flavor.MARIADB and await instance.variable("read_only") in ("1", "ON")
+    if instance.spec.source is not None and not is_exempt:
         statements = (f"SET GLOBAL {guard} = OFF", *statements, f"SET GLOBAL {guard} = ON")
     await instance.execute(*statements)

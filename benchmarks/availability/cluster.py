@@ -11,8 +11,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from primacy.recovery.v1.health_pb2 import VERDICT_HEALTHY
-
 from benchmarks.availability.environments import DEPLOYMENTS, NETWORKS, Deployment, Network
 from lab import Flavor
 from lab.dump import find_client
@@ -288,8 +286,7 @@ async def await_health(sites: World) -> None:
 
     async def require_health() -> None:
         for node in sites.monitoring_nodes:  # A witness has no readings, so it cannot judge.
-            health = await node.api.health()
-            assert health.verdict == VERDICT_HEALTHY, health.summary
+            await node.api.require_health()
 
     await await_requirement(require_health)
 

@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Sequence
 
 import grpc
+from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import registry_pb2
-from primacy.recovery.v1 import recovery_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from lab import Fleet, LabInstance
 from lab.eventually import eventually
@@ -160,3 +161,15 @@ async def is_strict_in_force(node: SuiteNode) -> bool:
     """Return whether the registry records that strict durability has taken effect in the only cluster."""
     listed = await node.registry.ListDurabilityStates(registry_pb2.ListDurabilityStatesRequest(), timeout=5)
     return any(state.strict for state in listed.durability_states)
+
+
+def counts_as_healthy(cluster: health_pb2.ClusterHealth) -> bool:
+    """Return whether a cluster is healthy, apart from MariaDB servers whose start no node has seen.
+
+    The lab opens its primaries by SQL before the nodes start, so without an agent they may start writable.
+    """
+    causes = [cause for condition in cluster.conditions for cause in (condition, *condition.further_causes)]
+    problems = [cause for cause in causes if cause.status != Condition.STATUS_TRUE and not cause.accepted]
+    return cluster.verdict == health_pb2.VERDICT_HEALTHY or (
+        bool(problems) and all("may start writable" in problem.evidence for problem in problems)
+    )

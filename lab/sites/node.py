@@ -26,6 +26,7 @@ from primacy.topology.v1 import topology_pb2
 
 from lab import Credentials
 from lab.nodes.forked import ForkedProcess
+from lab.nodes.outcome import counts_as_healthy
 from lab.sites.network import Host, address
 
 CLUSTER: Final = "shop"
@@ -145,6 +146,16 @@ class Api:
 
     async def health(self) -> health_pb2.FleetHealth:
         return (await self._call("HealthService/GetHealth", health_pb2.GetHealthResponse())).fleet
+
+    async def require_health(self) -> None:
+        """Raise `AssertionError` unless the group is healthy, and each cluster counts as healthy."""
+        response = await self._call("HealthService/GetHealth", health_pb2.GetHealthResponse())
+        fleet, clusters = response.fleet, response.clusters
+        is_group_healthy = all(
+            condition.status == condition.STATUS_TRUE or condition.accepted for condition in fleet.conditions
+        )
+        is_excused = is_group_healthy and bool(clusters) and all(map(counts_as_healthy, clusters))
+        assert fleet.verdict == health_pb2.VERDICT_HEALTHY or is_excused, fleet.summary
 
     async def cluster_health(self) -> health_pb2.ClusterHealth:
         response = await self._call("HealthService/GetHealth", health_pb2.GetHealthResponse(), cluster=CLUSTER)

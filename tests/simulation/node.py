@@ -34,6 +34,7 @@ from services.gateway.settings import GatewaySettings
 from services.recovery import assemble as recovery
 from services.recovery.__main__ import store_access
 from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.cluster.starts import Start
 from services.recovery.core.decision.decision import Row
 from services.recovery.integrations.proxysql.admin import ProxysqlAccount
 from services.recovery.settings import RecoverySettings
@@ -237,7 +238,7 @@ class Node:
             open_executor=lambda state, _: closing(
                 ModelExecutor(process, state, self._installation.witness, settings.connect_timeout)
             ),
-            logins=lambda node, _: _Logins(node),
+            logins=lambda node, _: _Logins(node, self._world),
             gateway=_Gateway(self, self._installation),
             provision=lambda _: _provision,
             open_comparer=lambda _: ModelComparer(process.world, process.host),
@@ -375,10 +376,14 @@ class _Gateway:
 
 
 class _Logins:
-    """Recovery's `Logins`: the model has no passwords, so every login works."""
+    """Recovery's `Logins`: the model has no passwords, so every login works.
 
-    def __init__(self, node: RecoveryNode) -> None:
+    The nodes are taken to have watched each MariaDB server since its start, so they know how it has started.
+    """
+
+    def __init__(self, node: RecoveryNode, world: World) -> None:
         self._node = node
+        self._world = world
         self.problems: Mapping[str, Condition] = {}
         self.rebuild_refusals: Mapping[str, str] = {}
 
@@ -387,7 +392,14 @@ class _Logins:
         return list(self._node.state.primaries)
 
     async def run(self) -> None:
-        await asyncio.Event().wait()
+        state = self._node.state
+        if not any(server.release.mariadb for server in self._world.servers):
+            await asyncio.Event().wait()
+        while True:
+            for server in self._world.servers:
+                if server.release.mariadb and (seen := state.snapshot.instances.get(server.key)) and seen.process:
+                    state.note_start(server.key, Start(seen.process, server.option_file.read_only))
+            await asyncio.sleep(1)
 
     async def check_now(self, cluster_id: str) -> None:
         pass

@@ -16,6 +16,7 @@ from services.recovery.core.advice.advise import advise_problem
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.advice.rejoin import list_rejoining_servers
 from services.recovery.core.cluster.situation import as_read_before_primary, as_read_bottom_up, instance_of
+from services.recovery.core.cluster.starts import Start
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.decision.directory import mark_passive_co_primary
 from services.recovery.core.decision.gates import list_gate_states, select_gates
@@ -168,7 +169,7 @@ class Decisions:
         if (action := decision.procedure) is not None and action.kind is RecoveryKind.FENCE:
             fenced = known.cluster.member_at(action.server)
             if fenced and fenced.has_restarted and fenced.reading and fenced.reading.read_only is False:
-                state.writable_starts[fenced.key] = fenced.reading.process
+                state.note_start(fenced.key, Start(fenced.reading.process, is_read_only=False))
         if decision.is_settled:
             self._settled[cluster_id] = state.version_of(cluster_id)
         else:

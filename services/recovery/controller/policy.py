@@ -128,6 +128,7 @@ class Policies:
             stall_times=state.stall_times,
             restored=state.restored.get(cluster_id),
             option_files=state.option_files,
+            starts=state.starts,
         )
 
     def require(self, cluster_id: str, instance: InstanceKey | None = None, kind: RecoveryKind | None = None) -> None:

@@ -23,6 +23,7 @@ from services.recovery.controller.stored_times import (
     with_stable_registry_times,
 )
 from services.recovery.core.cluster.errant import ErrantContent
+from services.recovery.core.cluster.starts import Start
 from services.recovery.core.decision.attempts import MATCH_ALL, RecoveryFilter
 from services.recovery.core.model.binary_logs import LogUsage
 from services.recovery.core.model.errors import RecoveryUnknown
@@ -96,17 +97,14 @@ class NodeState:
     option_files_version: int = 0
     log_usage: dict[InstanceKey, LogUsage] = field(default_factory=dict)
     """The binary logs of the servers that have a low disk or a policy for them."""
-    writable_starts: dict[InstanceKey, int] = field(default_factory=dict)
-    """By server, the start time of its last mysqld process that is known to have started with `read_only = OFF`.
-
-    This must be remembered, because on MariaDB any later `SET` hides the startup value.
-    """
     store_id: str = ""
     """The UUID of this node's consensus store; empty until the group has recorded it."""
     store_ids: frozenset[str] = frozenset()
     """Those of all members, also of members that were removed since this process started. Any thread may read it."""
     other_groups: dict[str, OtherGroup] = field(default_factory=dict)
     """By cluster ID, the other primacy group that acts on it. Only the leader looks for them."""
+    starts: dict[InstanceKey, Start] = field(default_factory=dict)
+    """By MariaDB server, the last start that this node has observed."""
     problem_times: dict[str, datetime] = field(default_factory=dict)
     publications: int = 0
     judgements: int = 0
@@ -195,6 +193,12 @@ class NodeState:
         else:
             self.other_groups[cluster_id] = other
         self._note_gates([Scope(cluster_id)])
+
+    def note_start(self, server: InstanceKey, start: Start) -> None:
+        """Keep how a MariaDB server has started, because any later `SET` hides that."""
+        if start != self.starts.get(server):
+            self.starts[server] = start
+            self._note_changed([Scope(instance=server)])
 
     def has_shared_backend(self, cluster_id: str) -> bool:
         """Return whether a server of this cluster is the shared backend of the consensus group."""

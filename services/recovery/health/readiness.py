@@ -34,10 +34,11 @@ from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.safety.other_groups import END_OTHER_GROUP, OtherGroup
-from services.recovery.core.safety.startup_options import STARTS_WRITABLE, is_ended_by_restart
+from services.recovery.core.safety.startup_options import is_ended_by_restart
 from services.recovery.core.servers.option_files import advise_rolling_restart
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.replicas import check_for_ready_replica, find_server_problems
+from services.recovery.health.starts import check_starts
 from services.recovery.health.verdict import combine_problems
 from services.shared.advice.advice import NO_ADVICE, Advice, RunSql, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
@@ -232,7 +233,8 @@ def assess_failover_readiness(
         proof = f"a simulated failover promotes {dry_run.plan.successor}" + (
             f"; {lost} could not replicate from it" if lost else ""
         )
-    problems += find_server_problems(cluster, primary) if primary is not None else ()
+    if primary is not None:
+        problems += (*find_server_problems(cluster, primary), *check_starts(cluster, primary))
     for server in members:  # A drain takes a candidate or an acknowledging replica away, as its operator knows.
         if server.downtime is not None and server.downtime.is_drain:
             problems = [_excuse_by_drain(cause, server.key, server.downtime.owner) for cause in problems]
@@ -329,21 +331,13 @@ def find_login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[s
     return problems
 
 
-def report_writable_start(server: InstanceKey) -> Condition:
-    evidence = f"{server} starts writable, so after a restart it may acknowledge commits without a replica"
-    advice = by_hand(
-        f"set `read_only = ON` and the other options of the policy with `primacy preflight {server} --apply`",
-    ).then(*advise_rolling_restart(str(server)).steps)
-    return report_not_ready(STARTS_WRITABLE, evidence, advice, server)
-
-
 def add_restart_advice(condition: Condition, cluster: Cluster, name: str) -> Condition:
     """Return `FailoverReady` with a roll as the advice wherever a restart with the agent's option file would help."""
     if not cluster.option_files:
         return condition
     condition = deepcopy(condition)
     for cause in (condition, *condition.further_causes):
-        if is_ended_by_restart(cause.reason, cause.instance, cluster):
+        if is_ended_by_restart(cause.reason, cluster):
             advice = advise_rolling_restart(name)
             cause.advice.CopyFrom(advice_to_proto(advice))
     return condition

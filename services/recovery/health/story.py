@@ -39,6 +39,7 @@ from services.recovery.health.apply_time import MIN_NOTABLE_WAIT
 from services.recovery.health.protection import NOT_PROTECTED
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.sentences import LossPhrase, Sentence, format_age, format_names, format_span
+from services.recovery.health.starts import STARTS_WRITABLE
 from services.recovery.health.verdict import (
     PENDING_FOR,
     find_worst_condition,
@@ -471,11 +472,13 @@ def _is_certain(cause: Condition, facts: ClusterFacts) -> bool:
     )
 
 
-def _rank_urgency(cause: Condition, facts: ClusterFacts) -> tuple[bool, bool, int, bool]:
+def _rank_urgency(cause: Condition, facts: ClusterFacts) -> tuple[bool, bool, bool, int, bool]:
     rank = _ORDER.index(Condition.TYPE_MONITORED if _is_about_down_server(cause, facts) else cause.type)
     # A running recovery cannot end without a leader, so waiting for it is no advice then.
     stalls_recovery = cause.reason == "no-quorum" and facts.running is not None
-    return cause.severity != SEVERITY_CRITICAL, not stalls_recovery, rank, not facts.is_replaced(cause.instance)
+    can_wait = cause.reason == STARTS_WRITABLE  # It may be months old, and must not hide what has just failed.
+    is_critical = cause.severity == SEVERITY_CRITICAL
+    return not is_critical, not stalls_recovery, can_wait, rank, not facts.is_replaced(cause.instance)
 
 
 def _is_about_down_server(cause: Condition, facts: ClusterFacts) -> bool:

@@ -16,7 +16,6 @@ from pathlib import Path
 import grpc
 import pymysql
 import pytest
-from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 from pymysql.constants import COMMAND
 
@@ -24,7 +23,7 @@ from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.agent import Agent, agent_of, reports
 from lab.nodes.command_line import primacy
-from lab.nodes.outcome import source_of
+from lab.nodes.outcome import counts_as_healthy, source_of
 from lab.nodes.suite import Suite
 from lab.replication import executed_gtids
 from services.recovery.export.errors import ExportFailed
@@ -60,7 +59,7 @@ class World:
             server = next(server for server in self.fleet if server.endpoint == entry.endpoint)
             clients = await server.query("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_%%_clients'")
             is_strict = [row["Value"] for row in clients] == ["2"]
-            return [server] if is_strict and cluster.verdict == health_pb2.VERDICT_HEALTHY else []
+            return [server] if is_strict and counts_as_healthy(cluster) else []
 
         retried = (grpc.aio.AioRpcError, pymysql.MySQLError)
         return (await eventually(primary, within=90, retry_on=retried, message=self.logs))[0]

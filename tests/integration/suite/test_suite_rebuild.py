@@ -23,7 +23,7 @@ from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
 from lab.nodes.operator import Operator
-from lab.nodes.outcome import is_strict_in_force
+from lab.nodes.outcome import counts_as_healthy, is_strict_in_force
 from lab.nodes.suite import Suite
 from lab.rebuild_hook import DatabaseHost, rebuild_hook
 from lab.replication import executed_gtids, has_received_all, is_replicating
@@ -281,7 +281,7 @@ async def add_errant_row(server: LabInstance) -> None:
 
 async def is_healthy(suite: Suite) -> bool:
     (cluster,) = (await suite.node(1).health()).clusters
-    assert cluster.verdict == health_pb2.VERDICT_HEALTHY, [condition.reason for condition in cluster.conditions]
+    assert counts_as_healthy(cluster), [condition.reason for condition in cluster.conditions]
     return True
 
 

@@ -79,7 +79,9 @@ async def test_stored_pins_are_converted_and_new_certificates_cost_no_failover(f
         fleet = await lab.deploy("p -> r1", flavor=flavor)
         p, r1 = fleet
         old_pins = {server: rsa_key_of(server) if server.tls else "none" for server in fleet}
-        async with Suite(fleet, tmp_path, nodes=1, seeds=(), settings=settings_of(fleet, tmp_path)) as suite:
+        async with Suite(
+            fleet, tmp_path, nodes=1, seeds=(), settings=settings_of(fleet, tmp_path), asynchronous=True
+        ) as suite:
             await suite.await_group_version()
             for server, pin in old_pins.items():
                 request = state_pb2.PinServerKeyRequest(

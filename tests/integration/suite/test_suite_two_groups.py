@@ -101,7 +101,7 @@ async def test_neither_an_observer_nor_an_application_with_the_lock_stops_a_fail
             with connection.cursor() as cursor:
                 cursor.execute("SELECT GET_LOCK('primacy.group', 0) AS got")
                 assert cursor.fetchall()[0]["got"] == 1
-        async with suite_of(fleet, tmp_path) as suite:
+        async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
             await status_with(await named_shop(suite, fleet), "healthy: shop")
             assert not await has_other_group(trial)
             fleet.primary.kill()

@@ -21,9 +21,10 @@ from lab.clock import WallClock
 from lab.eventually import eventually
 from lab.nodes.agent import agent_of
 from lab.nodes.operator import Operator, named_shop, suite_of
-from lab.nodes.outcome import ended_recovery, is_writable
+from lab.nodes.outcome import counts_as_healthy, ended_recovery, is_writable
 from lab.nodes.suite import Suite
 from lab.sites import ASYNCHRONOUS, Layout, OptionFile, deploy, subnet
+from lab.sites.node import Api
 from lab.supervised import supervised
 from lab.writer import Writer
 from services.shared.runtime.config.nodes import Service
@@ -305,8 +306,9 @@ async def test_smallest_installation_is_degraded_or_fails_over_but_never_both(fl
         primary, replica = sites.servers
 
         async def is_in_sync() -> bool:
-            status = " ".join((await sites.command("status shop")).out.split())
-            assert "and lose nothing" in status, status
+            health = await sites.call(Api.cluster_health)
+            assert counts_as_healthy(health), health.story
+            assert health.rehearsal.loss.state == pb.Loss.STATE_PROVEN_NONE, health.story
             return True
 
         async def writers_from_now() -> set[str]:

@@ -240,6 +240,8 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     skip_trace: Annotated[str, GroupVersion.V0_2] = ""
     server_id: Annotated[int, GroupVersion.V0_3] = 0
     is_given_up: Annotated[bool, GroupVersion.V0_3] = False
+    starts_read_only: Annotated[bool, GroupVersion.V0_4] = False
+    writable_process: Annotated[int, GroupVersion.V0_4] = 0
 
 
 class Pause(Struct, frozen=True, array_like=True):

@@ -25,6 +25,7 @@ from services.recovery.core.cluster.classify import (
 from services.recovery.core.cluster.drift import detect_local_write_drift, drift_of
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.skips import has_unchecked_restart, may_have_skipped
+from services.recovery.core.cluster.starts import Start, with_start
 from services.recovery.core.cluster.stops import STOPPED, find_threads_stopped_by_operator, has_stop_order
 from services.recovery.core.model.operations import NO_THREADS, Threads
 from services.recovery.core.servers.option_files import OptionFile
@@ -63,6 +64,7 @@ class Cluster:
         adopted: A member of a standby that an operator has promoted by hand, and that a plan may therefore choose.
         leaving: Servers that a plan treats as out of service, although the record does not.
         option_files: The option file that primacy may write on each server that has a connected agent.
+        starts: The last start of each MariaDB server that this node has observed, which the record may still lack.
     """
 
     cluster_id: str = ""
@@ -80,6 +82,7 @@ class Cluster:
     adopted: InstanceKey | None = None
     leaving: frozenset[InstanceKey] = frozenset()
     option_files: Mapping[InstanceKey, OptionFile] = field(default_factory=dict)
+    starts: Mapping[InstanceKey, Start] = field(default_factory=dict)
 
     # The members.
 
@@ -283,6 +286,15 @@ class Cluster:
         Without that record, each probe would report the same sign as a new skip.
         """
         return self.group_version >= GroupVersion.V0_2
+
+    @property
+    def records_starts(self) -> bool:
+        """Whether the record keeps how MariaDB members start. Only strict durability depends on that."""
+        return self.policy.is_strict and self.group_version >= GroupVersion.V0_4
+
+    def with_observed_start(self, member: Member) -> MemberRecord:
+        """Return a member's record with the start of its present process, if this node has observed that."""
+        return with_start(member.record, member.reading, self.starts.get(member.key))
 
     def _has_new_skip_trace(self, record: MemberRecord, server: Instance) -> bool:
         """Return whether a replica may have skipped a transaction, and neither the record nor a row check covers that.

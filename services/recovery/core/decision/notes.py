@@ -17,6 +17,7 @@ from typing import Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import drift_of, needs_row_check, select_spreading_drift
 from services.recovery.core.cluster.skips import as_rebuilt, with_start_expected
+from services.recovery.core.cluster.starts import find_start, with_start
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.operations import (
     ChangeSourceByCommitTimes,
@@ -103,8 +104,8 @@ def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 def renew_record(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
     """Return a fresh member record for `server` with `role`, keeping only the facts that outlast a change of role.
 
-    These facts are its data drift, its last skip trace, its server ID, the flush settings to restore, and whether
-    clients write there despite `read_only`.
+    These facts are its data drift, its last skip trace, its server ID, the flush settings to restore, how it starts,
+    and whether clients write there despite `read_only`.
     """
     old_record = _get_member_record(record, server)
     drift = () if record is None else drift_of(old_record, replace(server, channels=()))  # Without filters of imports.
@@ -117,6 +118,8 @@ def renew_record(record: ClusterRecord | None, server: Instance, role: Role) -> 
         saved_flushing=old_record.saved_flushing,
         skip_trace=old_record.skip_trace,
         server_id=old_record.server_id,
+        starts_read_only=old_record.starts_read_only,
+        writable_process=old_record.writable_process,
     )
 
 
@@ -159,6 +162,9 @@ def build_step_notes(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
         changes_flushing = any(isinstance(operation, RelaxFlushing | RestoreFlushing) for operation in step.operations)
         if step.kind is StepKind.CONFIGURE and changes_flushing:
             notes.append(member)
+        elif step.kind is StepKind.MAKE_WRITABLE and run.cluster.records_starts:  # It hides how the server started.
+            if (observed := with_start(member, run.server(key), find_start(run.server(key)))) != member:
+                notes.append(observed)
         elif member.server_uuid and member.role is not Role.PRIMARY:
             changed = _with_changed_data(member, run.recovery) if key == run.recovery.failed else member
             if (role := get_command_class(step).get_role_after(step, member.role, run.recovery)) is not None:

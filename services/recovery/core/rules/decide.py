@@ -40,7 +40,7 @@ def decide(stored_inputs: DecisionInput) -> Decision:
         )
         return decision
 
-    inputs = update_drift(with_admissions(stored_inputs))
+    inputs = _with_observed_starts(update_drift(with_admissions(stored_inputs)))
     inputs = _apply_note_rules(inputs, inputs.cluster.others, decision.rows)
     inputs = _apply_note_rules(inputs, [inputs.primary], decision.rows)
     calls = list(_generate_calls(inputs))
@@ -80,6 +80,13 @@ def build_first_members(unpublished_inputs: DecisionInput, record: ClusterRecord
     """
     inputs = update_drift(replace(unpublished_inputs, cluster=replace(unpublished_inputs.cluster, record=record)))
     return [member.record for member in _apply_note_rules(inputs, inputs.cluster.others, set()).cluster.members]
+
+
+def _with_observed_starts(inputs: DecisionInput) -> DecisionInput:
+    cluster = inputs.cluster
+    if not (cluster.starts and cluster.records_starts):
+        return inputs
+    return inputs.with_members([cluster.with_observed_start(member) for member in cluster.members])
 
 
 def _get_drift_and_errant(cluster: Cluster) -> dict[str, object]:

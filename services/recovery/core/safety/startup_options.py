@@ -37,7 +37,6 @@ from services.shared.topology.value import altered
 
 NET_TIMEOUT: Final = timedelta(seconds=9)
 """The `replica_net_timeout` of replicas if the policy sets a durability."""
-STARTS_WRITABLE: Final = "starts-writable"
 _WEEK_S: Final = 7 * 86_400
 
 
@@ -116,17 +115,13 @@ def get_writable_option_file(cluster: Cluster, server: Instance) -> OptionFile |
     return cluster.option_files.get(server.key) if may_write else None
 
 
-def is_ended_by_restart(reason: str, instance: str, cluster: Cluster) -> bool:
+def is_ended_by_restart(reason: str, cluster: Cluster) -> bool:
     """Return whether a cause of the health condition `FailoverReady` ends once servers restart with new option files.
 
-    `reason` is the code of the cause, and `instance` is the address that it names. Two kinds of causes qualify:
-    - The server `instance` starts writable, and a new `read_only` is pending in its file.
-    - No failover is possible, a replica does not log replicated changes, and a new `log_slave_updates` is pending in
-      its file.
+    `reason` is the code of the cause. It qualifies if no failover is possible, a replica does not log replicated
+    changes, and a new `log_slave_updates` is pending in its file.
     """
     files = ((server, file) for server in cluster.servers if (file := get_writable_option_file(cluster, server)))
-    if reason == STARTS_WRITABLE:
-        return any(str(server.key) == instance and file.is_pending_restart("read_only") for server, file in files)
     return reason in ("no-ready-replica", "failover-refused") and any(
         server.sources and why_without_log(server) and file.is_pending_restart("log_slave_updates")
         for server, file in files

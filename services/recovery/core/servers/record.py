@@ -97,6 +97,8 @@ class MemberRecord:
         server_id: The server ID of a MariaDB member whose UUID may be derived from another endpoint, otherwise 0. It
             lets every node recognize the member at its current endpoint.
         is_given_up: True if a purge has deleted binary logs that the member needs, and it has not replicated since.
+        starts_read_only: True if the last observed start of a MariaDB member was read-only; see `cluster/starts.py`.
+        writable_process: The process of that start if it was writable, or 0.
     """
 
     server_uuid: str
@@ -122,6 +124,8 @@ class MemberRecord:
     skip_trace: str = ""
     server_id: int = 0
     is_given_up: bool = False
+    starts_read_only: bool = False
+    writable_process: int = 0
 
     def __post_init__(self) -> None:
         causes = [drift.cause for drift in self.drift if drift.cause is not Cause.UNKNOWN]

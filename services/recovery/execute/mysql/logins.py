@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, NoReturn
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.cluster.starts import Start, find_start
 from services.recovery.core.model.operations import ExpectPassword
 from services.recovery.core.procedures.rebuild import uses_clone_plugin
 from services.recovery.core.procedures.upstream import list_password_checks
@@ -45,7 +46,6 @@ from services.recovery.health.readiness import (
     report_scheduler_off,
     report_stopped_events,
     report_unusable_upstream_password,
-    report_writable_start,
     report_wrong_password,
 )
 from services.shared.mysql.errors import DowngradeRefused, KeyRefused, MysqlError
@@ -61,6 +61,7 @@ from services.shared.runtime.clock import until_tick_s, utc_now
 from services.shared.runtime.logs import TaskThreads
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import check_stretch
 
 _PERIOD_S: Final = 60.0
@@ -84,6 +85,7 @@ class _Login(NamedTuple):
         events_grant: The statement that would permit recovery to move scheduled events; empty if it may.
         disabled_events: See `Session.disabled_events`; empty unless it is a primary that may have stopped events.
         has_scheduler: Whether `event_scheduler` is `ON`.
+        start: How a MariaDB server has started, if it still shows that.
     """
 
     users: list[ReplicationUser]
@@ -91,6 +93,7 @@ class _Login(NamedTuple):
     events_grant: str
     disabled_events: set[tuple[str, str, str]]
     has_scheduler: bool
+    start: Start | None
 
 
 @dataclass(slots=True)
@@ -192,7 +195,7 @@ class LoginChecks:
             logins.version = versions[cluster_id]
             logins.servers = [server for server in topology.members(cluster_id) if self._is_checked(server)]
             accounts = {server.key: _accounts_of(server) for server in logins.servers}
-            starts = [state.writable_starts.get(server.key) == server.process for server in logins.servers]
+            starts = [server.process for server in logins.servers if server.flavor is Flavor.MARIADB]
             upstreams = [self._password_checks(server) for server in logins.servers]
             policies = [self._node.policies.policy(cluster_id, server.key) for server in logins.servers]
             rules = [
@@ -243,6 +246,8 @@ class LoginChecks:
                 logins.problems[server.key] = result
                 break  # Further refused logins would add nothing, and count towards a lock of the account.
             logins.users[server.key], logins.latest[server.key] = result.users, result
+            if result.start is not None:
+                self._node.state.note_start(server.key, result.start)
         self._running.discard(cluster_id)
         now_s = logins.due_s = time.monotonic()
         if logins.basis is basis:
@@ -299,13 +304,6 @@ class LoginChecks:
             limit.end()
             session.abort()
 
-    def _has_started_writable(self, session: MysqlSession, server: Instance) -> bool:
-        state, settings = self._node.state, read_configuration(session, server).settings
-        process = state.snapshot.instances.get(server.key, server).process
-        if settings is not None and "read_only=OFF" in settings.startup_options:
-            state.writable_starts[server.key] = process
-        return state.writable_starts.get(server.key) == process
-
     def _wrong_password(
         self, session: MysqlSession, server: Instance, account: ReplicationAccount | None
     ) -> Condition | None:
@@ -340,8 +338,7 @@ class LoginChecks:
                 for configured in (credentials.reader, None if credentials.query else credentials.account):
                     if wrong := self._wrong_password(session, server, configured):
                         return wrong
-                if policy.is_strict and session.dialect.mariadb and self._has_started_writable(session, server):
-                    return report_writable_start(server.key)
+                start = find_start(read_configuration(session, server)) if session.dialect.mariadb else None
                 rows = session.query(build_replication_users_query(session.dialect), within=_TIMEOUT)[0]
                 refusal = ""
                 if uses_clone_plugin(session.dialect, policy):
@@ -354,7 +351,7 @@ class LoginChecks:
                 disabled_events = session.disabled_events() if find_stopped_events(server, ()) else set()
                 (scheduler,) = session.query(_SCHEDULER, within=_TIMEOUT)[0]
                 users = [ReplicationUser.of(row) for row in rows]
-                return _Login(users, refusal, events_grant, disabled_events, scheduler["state"] == "ON")
+                return _Login(users, refusal, events_grant, disabled_events, scheduler["state"] == "ON", start)
         except DowngradeRefused:
             return report_downgrade(self._node.name, server.key)
         except KeyRefused:

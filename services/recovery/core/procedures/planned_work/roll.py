@@ -193,7 +193,7 @@ def _warn_of_blocked_failover(context: JobContext) -> list[str]:
     """Warn if a primary that fails during the roll would not be replaced. Each restart prolongs a failover cooldown."""
     return [
         "; ".join(filter(None, (f"warning: {cause.evidence}", cause.advice.text)))
-        if not is_ended_by_restart(cause.reason, cause.instance, context.cluster)
+        if not is_ended_by_restart(cause.reason, context.cluster)
         else f"warning: {cause.evidence}; the restarts of this roll correct that"
         for condition in (context.health.conditions if context.health else ())
         if (condition.type, condition.status) == (Condition.TYPE_FAILOVER_READY, Condition.STATUS_FALSE)
