@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from services.recovery.core.model.step import StepState
+from typing import Final
+
+from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.safety.loss import describe_read_only_bypass
 from services.recovery.core.servers.positions import find_channel
 from services.recovery.core.steps.command import StepResult
@@ -12,10 +14,12 @@ from services.recovery.execute.work import AnyWork
 from services.shared.mysql.auth_plugins import missing_plugins, plugin_remedy
 from services.shared.topology.instance import Instance
 
+_REOPENINGS: Final = (RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.READ_ONLY_PRIMARY)
+
 
 def preflight(work: AnyWork) -> StepResult:
     """Check the requirements of a switchover on a server, or read its configuration; changes nothing."""
-    if work.command.recovery.kind.reconciles:
+    if (kind := work.command.recovery.kind).reconciles or kind in _REOPENINGS:
         return work.done("read", reading=work.session.read_configuration(work.read()))
     state = work.session.read_semi_sync(work.session.read_settings(work.read()))
     if lacking := work.session.missing_privileges():

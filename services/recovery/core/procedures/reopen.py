@@ -7,36 +7,79 @@ this procedure only removes stray channels.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of
 from services.recovery.core.model import sequences
-from services.recovery.core.model.operations import SetReadOnly, SetSemiSync
+from services.recovery.core.model.operations import Degrade, SetReadOnly, SetSemiSync
 from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, make_step
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState, make_step
 from services.recovery.core.procedures.in_order import execute_in_order
 from services.recovery.core.procedures.promotion import stop_other_writers
+from services.recovery.core.procedures.reconcile import undo_interrupted_steps
 from services.recovery.core.procedures.refusals import refuse_plan
-from services.recovery.core.procedures.run import Procedure, Run, Together
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.stopped_replica import reconnect_if_due_steps
 from services.recovery.core.procedures.upstream import upstream_steps
-from services.recovery.core.safety.durability import plan_semi_sync_before_writes
+from services.recovery.core.safety.degradation import may_degrade
+from services.recovery.core.safety.durability import choose_semi_sync, plan_semi_sync_before_writes, should_acknowledge
 from services.recovery.core.safety.loss import flushes_each_commit
+from services.recovery.core.steps.configure import degrade_step, enlistment_step, is_enlistment
 from services.recovery.core.steps.fence import fence_step
-from services.shared.registry.durability import may_acknowledge
+from services.shared.registry.durability import are_commits_waiting, may_acknowledge
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
 
 
 def reopen_primary(run: Run) -> Procedure[None]:
-    """Make a read-only primary writable."""
+    """Make a read-only primary writable. If policy allows that, degrade the cluster unless a replica connects."""
+    yield from _restart_stopped_threads(run)
+    if _must_read_start(run):
+        yield from execute(Step(0, StepKind.PREFLIGHT, run.recovery.failed))
     steps = _plan_remaining_steps(run, StepKind.MAKE_WRITABLE)
     yield from stop_other_writers(run)
-    if reconnections := [step for step in steps if step.kind is StepKind.RECONNECT]:
-        yield Together(reconnections)  # If this fails, the replica connects by itself at its next retry.
-    yield from execute_in_order(run, [step for step in steps if step not in reconnections])
+    if reconnections := [step for step in steps if step.kind is StepKind.RECONNECT or is_enlistment(step)]:
+        # If one fails, the replica connects by itself at its next retry, and a reconciliation corrects its setting.
+        yield Together(reconnections)
+        yield from _restart_stopped_threads(run)
+    try:
+        yield from execute_in_order(run, [step for step in steps if step not in reconnections])
+    except Abort:
+        if not (yield from _is_left_alone(run)):
+            raise
+        yield from execute_in_order(run, [degrade_step(run.subject)])
+
+
+def _restart_stopped_threads(run: Run) -> Procedure[None]:
+    """Start the IO threads that an enlistment may have left stopped, also that of a former leader."""
+    enlistments = filter(is_enlistment, run.recovery.steps)
+    if interrupted := [step for step in enlistments if step.state in (StepState.FAILED, StepState.UNKNOWN)]:
+        yield from undo_interrupted_steps(run, interrupted)
+
+
+def _must_read_start(run: Run) -> bool:
+    """Return whether a MariaDB primary may still show that it has started read-only, which the record lacks."""
+    if run.recovery.kind is not RecoveryKind.RESTARTED_PRIMARY or run.subject.flavor is not Flavor.MARIADB:
+        return False
+    record = run.cluster.record_at(run.recovery.failed)
+    return run.cluster.records_starts and record is not None and not record.starts_read_only
+
+
+def _is_left_alone(run: Run) -> Procedure[bool]:
+    """Return whether the reopened primary may be degraded, because no semi-sync replica has connected in time."""
+    last_step = run.recovery.steps[-1]
+    has_failed_to_commit = (last_step.kind, last_step.state) == (StepKind.VERIFY, StepState.FAILED)
+    if run.recovery.cancelled_by or not (has_failed_to_commit and _may_degrade(run.situation())):
+        return False
+    yield from execute(Step(0, StepKind.PREFLIGHT, run.recovery.failed))
+    return are_commits_waiting(run.subject)
+
+
+def _may_degrade(situation: Situation) -> bool:
+    return may_degrade(situation) and not situation.cluster.contenders
 
 
 def _plan_remaining_steps(run: Run, kind: StepKind) -> Sequence[Step]:
@@ -93,7 +136,8 @@ def plan_writable(situation: Situation) -> Plan:
             return refuse_plan(
                 situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} replicates from {source.key}"
             )
-    operations = (*plan_semi_sync_before_writes(situation, primary), SetReadOnly(False))
+    semi_sync = _plan_semi_sync(situation)
+    operations = (*semi_sync, SetReadOnly(False))
     steps = (
         [] if situation.cluster.is_closed else [make_step(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
     )
@@ -101,7 +145,8 @@ def plan_writable(situation: Situation) -> Plan:
         steps[:0] = _remove_channels_steps(primary)
     if not steps:
         return refuse_plan(situation, (), PlanRefusal.NOTHING_TO_DO, f"the writes of {primary.key} are closed")
-    steps[:0] = _reconnect_acknowledgers_steps(situation) if is_after_restart else []
+    will_wait = semi_sync[-1].source if semi_sync else primary.semi_sync.source_enabled
+    steps[:0] = _connect_acknowledgers_steps(situation) if is_after_restart and will_wait and primary.read_only else []
     steps += upstream_steps(primary, situation.cluster, is_primary=True, starts=is_after_restart or is_rollback_pending)
     return situation.plan(
         primary.key,
@@ -112,21 +157,35 @@ def plan_writable(situation: Situation) -> Plan:
     )
 
 
-def _reconnect_acknowledgers_steps(situation: Situation) -> list[Step]:
-    """Return the steps that reconnect the semi-sync replicas now, so that commits need not wait for their next retry.
+def _plan_semi_sync(situation: Situation) -> tuple[SetSemiSync, ...]:
+    """Return the semi-sync operations before the first write; a degradation if no replica could acknowledge it."""
+    primary = situation.primary
+    operations = plan_semi_sync_before_writes(situation, primary)
+    has_replica = any(
+        should_acknowledge(situation, primary, replica)
+        for replica in situation.direct_replicas
+        if not describe_unreachable(replica)
+        if any(channel.io_state is not ThreadState.OFF for channel in replica.channels)
+    )
+    return (Degrade(),) if operations and _may_degrade(situation) and not has_replica else operations
 
+
+def _connect_acknowledgers_steps(situation: Situation) -> Iterator[Step]:
+    """Yield the steps that make the replicas acknowledge the first commit.
+
+    A replica may wait for its next connection attempt, or have lost its semi-sync setting in a restart of its own.
     These steps run before the primary is opened, so it has nothing new to send, and a new leader would plan them again.
     """
     primary, cluster = situation.primary, situation.cluster
-    if not (situation.policy.start_stopped_replication and primary.read_only and primary.semi_sync.source_enabled):
-        return []
-    return [
-        step
-        for replica in situation.direct_replicas
-        if cluster.role_of(replica.key) is Role.REPLICA and may_acknowledge(replica)
-        if not (describe_unreachable(replica) or replica.downtime or replica.key in cluster.hands_off)
-        for step in reconnect_if_due_steps(situation, replica)
-    ]
+    for replica in situation.direct_replicas:
+        is_excluded = describe_unreachable(replica) or replica.downtime or replica.key in cluster.hands_off
+        if is_excluded or cluster.role_of(replica.key) is not Role.REPLICA:
+            continue
+        goal = choose_semi_sync(situation, primary, replica)
+        if goal is not None and goal.replica and replica.semi_sync.replica_enabled is False:
+            yield enlistment_step(replica, primary.key)
+        elif situation.policy.start_stopped_replication and may_acknowledge(replica):
+            yield from reconnect_if_due_steps(situation, replica)
 
 
 def _remove_channels_steps(primary: Instance) -> list[Step]:
