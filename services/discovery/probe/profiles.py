@@ -81,7 +81,7 @@ class MysqlProfiles:
         except MysqlError:
             return None
         try:
-            return read(connection, Dialect.of_session(connection.server_version))
+            return read(connection, connection.dialect)
         except (PrivilegeMissing, StatementFailed) as error:
             return None if error.number in _TRANSIENT else error.problem
         except MysqlError:

@@ -358,7 +358,7 @@ class Session:
             parse_version(version)
         except ValueError:
             raise InvalidResponse(str(self.key), 0, f"the server version {version!r} cannot be parsed") from None
-        self._dialect = Dialect.of_session(version)
+        self._dialect = connection.dialect
         self._gaps = dict(self._too_long)
         return connection
 
@@ -394,7 +394,7 @@ class Session:
             asked["binlog_events"] = select_events
         if not self._hanging and (select_first := select_first_events(self._last, seen)):
             asked["first_events"] = select_first
-        cause = wait_cause(rows.get("commit_waits", ()), log_locked=bool(self._hanging))
+        cause = wait_cause(dialect.flavor, rows.get("commit_waits", ()), log_locked=bool(self._hanging))
         if cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):
             asked["disk_activity"] = select_disk_activity(dialect, rows["commit_waits"])
         if cause is WaitCause.LOCK and (select := select_blocker(dialect, rows["commit_waits"])):

@@ -64,6 +64,9 @@ class Adapter(Protocol):
             go_on: Called during the wait; it may raise an exception to end it.
         """
 
+    def has_expired_password(self, key: InstanceKey, user: str) -> bool:
+        """Return whether a server is known to refuse the next login of a replication user for the password's age."""
+
     def end_statement(self, key: InstanceKey, connection_id: int) -> None:
         """Kill the statement of a session if it still holds the lock of executors, or raise `MysqlError`."""
 

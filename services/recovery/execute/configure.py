@@ -85,7 +85,8 @@ def _risk_to_connection(work: AnyWork) -> str:
 
     A connected replica needs no DNS. After a restart it could not connect until DNS is back, and under strict
     durability no commit would complete. This node's resolver is only evidence for that of the replica, so the restart
-    goes ahead if commits already lack a replica, or the replica is drained.
+    goes ahead if commits already lack a replica, or the replica is drained. Nor does a connected replica need a valid
+    password.
     """
     command, replica = work.command, work.instance
     is_routine = command.recovery.kind in (RecoveryKind.RECONCILE, RecoveryKind.TOPOLOGY_CHANGE)
@@ -98,6 +99,9 @@ def _risk_to_connection(work: AnyWork) -> str:
         may_lose = channel.io_state is ThreadState.ON and not (is_awaited or is_address(channel.endpoint.host))
         if may_lose and work.adapter.is_unresolvable(channel.endpoint, work.guard.check_wait):
             return f"not now: it could not connect again, because DNS does not resolve {channel.endpoint.host}"
+        user = channel.settings.user if channel.settings and channel.io_state is ThreadState.ON else ""
+        if user and work.adapter.has_expired_password(channel.source, user):
+            return f"not now: it could not connect again, because the password of {user} has expired"
     return ""
 
 

@@ -140,8 +140,8 @@ def _require_account(work: AnyWork, user: str) -> None:
     with work.reader(work.command.successor) as primary:
         if not primary.may_replicate(user):
             raise StepFailed(
-                f"the replication account {user} is missing, locked or not privileged on {primary.key}: create it"
-                " there, with the configured password, and grant it REPLICATION SLAVE; nothing was changed"
+                f"the replication account {user} is missing, locked, expired or not privileged on {primary.key}: create"
+                " it there, with the configured password, and grant it REPLICATION SLAVE; nothing was changed"
             )
 
 

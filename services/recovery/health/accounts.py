@@ -13,10 +13,11 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.servers.replicate_from import get_configured_delay
 from services.recovery.health.group import report_not_ready
-from services.shared.advice.login import ENCRYPT_PASSWORD
+from services.shared.advice.login import ENCRYPT_PASSWORD, UNLOGGED_IF_WAITING
 from services.shared.mysql.account_hosts import LOCAL_HOSTS, admits_host
 from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
 from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.password_expiry import seconds_left_sql
 from services.shared.mysql.password_hash import is_password_of
 from services.shared.mysql.privileges import user_condition
 from services.shared.topology.instance import Instance, PromotionRule
@@ -28,7 +29,7 @@ _MAX_HOSTS: Final = 20
 
 
 class ReplicationUser(NamedTuple):
-    """An account that may replicate, has an active plugin, and is neither locked nor expired.
+    """An account that may replicate, has an active plugin, and is neither locked nor expired by hand.
 
     Attributes:
         digest: Equal passwords have equal digests. None if the hash is salted, and so cannot be compared.
@@ -36,6 +37,7 @@ class ReplicationUser(NamedTuple):
         connection_age_s: The age of this user's oldest binlog dump connection, or None if it has no such connection.
         requires_tls: True if the account or the server refuses a login without TLS.
         host: The host part of the account.
+        seconds_left: The time until its password expires, negative if it has. None if it never does.
     """
 
     name: str
@@ -44,14 +46,20 @@ class ReplicationUser(NamedTuple):
     connection_age_s: int | None = None
     requires_tls: bool = False
     host: str = "%"
+    seconds_left: int | None = None
+
+    @property
+    def has_expired(self) -> bool:
+        return self.seconds_left is not None and self.seconds_left < 0
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> ReplicationUser:
-        password_age_s, connection_age_s = (
-            None if row[column] is None else int(row[column]) for column in ("password_age_s", "connection_age_s")
+        password_age_s, connection_age_s, seconds_left = (
+            None if row[column] is None else int(row[column])
+            for column in ("password_age_s", "connection_age_s", "seconds_left")
         )
         name, host = str(row["name"]), str(row["host"])
-        return cls(name, row["digest"], password_age_s, connection_age_s, bool(row["requires_tls"]), host)
+        return cls(name, row["digest"], password_age_s, connection_age_s, bool(row["requires_tls"]), host, seconds_left)
 
 
 def build_replication_users_query(dialect: Dialect) -> str:
@@ -76,7 +84,7 @@ def build_replication_users_query(dialect: Dialect) -> str:
     return (
         "SELECT CONVERT(u.User USING utf8mb4) AS name, CONVERT(u.Host USING utf8mb4) AS host,"  # noqa: S608
         " IF(ASCII(authentication_string) = ASCII('*'), LEFT(SHA2(authentication_string, 256), 4), NULL) AS digest,"
-        f" {requires_tls} AS requires_tls,"
+        f" {requires_tls} AS requires_tls, {seconds_left_sql(dialect)} AS seconds_left,"
         f" CAST(UNIX_TIMESTAMP() - {change_time} AS SIGNED) AS password_age_s, connection_age_s FROM {table}"
         f" LEFT JOIN (SELECT HEX(USER) AS reader, MAX(TIME) AS connection_age_s FROM {dialect.processlist}"
         " WHERE COMMAND LIKE 'Binlog Dump%' GROUP BY reader) readers ON reader = HEX(u.User)"
@@ -104,20 +112,22 @@ def find_account_problems(
             at_source = [user for user in users[source.key] if user.name == name]
             if not at_source:
                 yield _report_unusable_account(
-                    name, source.key, "create or unlock it there, and grant it REPLICATION SLAVE"
+                    name,
+                    source.key,
+                    f"create or unlock it there, and grant it REPLICATION SLAVE; {UNLOGGED_IF_WAITING}",
                 )
             elif all(map(_has_changed_since_login, at_source)):  # With several hosts, the one in use is not known.
                 is_salted = any(user.digest is None for user in at_source)  # As with `caching_sha2_password`.
                 lacks_key = any(_cannot_encrypt(replica, source.key) for replica, user in channels if user == name)
                 yield _report_changed_password(name, source.key, needs_key=is_salted and lacks_key)
-            sources = [source.key, *(replica.key for replica, _ in channels if _may_become_source(replica))]
+            sources = [source.key, *(replica.key for replica, _ in channels if may_become_source(replica))]
             for replica in (replica for replica, user in channels if user == name):
                 yield from _find_tls_problems(replica, name, sources, users)
             clients = {replica.key for replica, user in channels if user == name}
             copy = f"copy the account from {source.key} (SHOW CREATE USER, SHOW GRANTS), with sql_log_bin = 0"
             for candidate, _ in channels:
                 # A candidate needs the account only if another replica would log in to it with that account.
-                if candidate.key not in users or clients == {candidate.key} or not _may_become_source(candidate):
+                if candidate.key not in users or clients == {candidate.key} or not may_become_source(candidate):
                     continue
                 digests = {user.digest for user in users[candidate.key] if user.name == name}
                 expected = {user.digest for user in at_source}
@@ -140,7 +150,7 @@ def find_rejoin_problems(
     """
     for primary in (server for server in servers if server.leads):
         replicas = [server for server in servers if server.key != primary.key]
-        for successor in filter(_may_become_source, replicas):
+        for successor in filter(may_become_source, replicas):
             channel = successor.channels[0]
             name = configured_user or (channel.settings.user if channel.settings else "")
             patterns = [user.host for user in users.get(successor.key, ()) if user.name == name]
@@ -205,7 +215,7 @@ def _find_tls_problems(
             return
 
 
-def _may_become_source(replica: Instance) -> bool:
+def may_become_source(replica: Instance) -> bool:
     """Return whether a replica's accounts matter. Those on a delayed replica are out of date on purpose."""
     is_allowed = replica.promotion_rule is not PromotionRule.MUST_NOT and len(replica.channels) == 1
     return is_allowed and bool(replica.log_bin) and not get_configured_delay(replica)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from services.shared.mysql.dialect import literal
 from services.shared.topology.channel import NO_PUBLIC_KEY, TLS_REQUIRED, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
@@ -16,6 +17,8 @@ ROUTER_FAILING: Final = "router-failing"
 """The reason of a condition about a router that cannot connect to a server, or routes to another one."""
 ROUTER_UNCHECKED: Final = "router-unchecked"
 """The reason of a note about a router that cannot check its connection to a replica periodically."""
+UNLOGGED_IF_WAITING: Final = "while commits wait for a replica, first `SET sql_log_bin = 0`"
+"""A logged change of an account waits for a semi-sync replica, and blocks every login, that replica's too."""
 _UNBLOCK: Final = "run `TRUNCATE performance_schema.host_cache` (MariaDB: `FLUSH LOCAL HOSTS`) on {server}"
 """`mysqladmin flush-hosts`, which the error suggests, is logged by MariaDB: an errant transaction on a replica."""
 ALLOW_ROUTER: Final = "let the host of the router connect: open the firewall, or after error 1129 " + _UNBLOCK.format(
@@ -23,6 +26,7 @@ ALLOW_ROUTER: Final = "let the host of the router connect: open the firewall, or
 )
 
 _HOST_BLOCKED: Final = 1129
+_PASSWORD_EXPIRED: Final = (1820, 1862)
 _REMEDIES: Final = {
     (_HOST_BLOCKED,): f"{_UNBLOCK}, which has blocked the node for failed connections; "
     'if it has require_secure_transport, first remove mysql.tls = "off" on the nodes',
@@ -86,8 +90,15 @@ def missing_tls_remedy(server: Instance) -> str:
 
 def refused_login_remedy(channel: ReplicationChannel) -> str:
     """Return the remedy for a channel whose IO thread has one of the `ACCOUNT_ERRORS`."""
+    if channel.io_errno in _PASSWORD_EXPIRED:
+        user = literal(channel.settings.user if channel.settings else "USER")
+        return (
+            f"end the expiry of its password on {channel.source}: `SET sql_log_bin = 0; ALTER USER {user}@'HOST' "
+            "PASSWORD EXPIRE NEVER`, with the host of that account; if it was expired by hand, add IDENTIFIED BY"
+        )
+    correct = f"store the current password in its channel, or correct the account on {channel.source}"
     return {
         NO_PUBLIC_KEY: f"stop its replication, store the current password, {ENCRYPT_PASSWORD}, and start it again",
         TLS_REQUIRED: f"enable TLS in its channel, because {channel.source} has require_secure_transport",
         _HOST_BLOCKED: f"{_UNBLOCK.format(server=channel.source)}, which has blocked its host",
-    }.get(channel.io_errno, f"store the current password in its channel, or correct the account on {channel.source}")
+    }.get(channel.io_errno, f"{correct} ({UNLOGGED_IF_WAITING})")

@@ -44,10 +44,13 @@ kill. MariaDB scans all sessions for a check, so a large pool is checked in grou
 
 
 def select_sessions(dialect: Dialect) -> str:
-    """Return the query for all sessions. `activity` changes with each command that one receives, also with a ping."""
-    if dialect.mariadb:
+    """Return the query for all sessions. `activity` changes with each command that one receives, also with a ping.
+
+    MySQL without the Performance Schema counts no commands, so the activity of its sessions is always 0.
+    """
+    if not dialect.lists_threads:
         prefix, table = "", "information_schema.processlist"
-        activity, has_pinged, idle_ms = "QUERY_ID", "0", "0"
+        activity, has_pinged, idle_ms = "QUERY_ID" if dialect.mariadb else "0", "0", "0"
     else:
         prefix, table = "PROCESSLIST_", "performance_schema.threads AS threads"
         activity, has_pinged, idle_ms = _MYSQL_ACTIVITY, _MYSQL_HAS_PINGED, _MYSQL_IDLE_MS
@@ -59,7 +62,7 @@ def select_sessions(dialect: Dialect) -> str:
         # A thread that a statement has started, such as the receiver of acknowledgements, has a user but no ID.
         f" WHERE {prefix}USER IS NOT NULL AND {prefix}ID IS NOT NULL"
         # MySQL lists the threads of replication with the account that started them.
-        + ("" if dialect.mariadb else " AND NAME NOT REGEXP '^thread/sql/(replica|slave)_'")
+        + (" AND NAME NOT REGEXP '^thread/sql/(replica|slave)_'" if dialect.lists_threads else "")
     )
 
 
@@ -81,13 +84,21 @@ def kill_idle(dialect: Dialect, sessions: Sequence[tuple[int, int]]) -> tuple[st
         statement
         for connection_id, activity in sessions
         for statement in (
-            f"SET @kill = IF(EXISTS (SELECT 1 FROM performance_schema.threads AS threads"  # noqa: S608
-            f" WHERE PROCESSLIST_ID = {connection_id:d} AND PROCESSLIST_COMMAND = 'Sleep'"
-            " AND NOT EXISTS (SELECT 1 FROM performance_schema.events_transactions_current AS transactions"
-            " WHERE transactions.THREAD_ID = threads.THREAD_ID AND transactions.STATE = 'ACTIVE')"
-            f" AND {_MYSQL_ACTIVITY} = {activity:d}), {connection_id:d}, 0)",
+            f"SET @kill = IF(EXISTS ({_select_if_idle(dialect, connection_id, activity)}), {connection_id:d}, 0)",
             "KILL @kill",
         )
+    )
+
+
+def _select_if_idle(dialect: Dialect, connection_id: int, activity: int) -> str:
+    if dialect.hides_threads:
+        return f"SELECT 1 FROM {dialect.processlist} WHERE ID = {connection_id:d} AND COMMAND = 'Sleep'"  # noqa: S608
+    return (
+        "SELECT 1 FROM performance_schema.threads AS threads"  # noqa: S608
+        f" WHERE PROCESSLIST_ID = {connection_id:d} AND PROCESSLIST_COMMAND = 'Sleep'"
+        " AND NOT EXISTS (SELECT 1 FROM performance_schema.events_transactions_current AS transactions"
+        " WHERE transactions.THREAD_ID = threads.THREAD_ID AND transactions.STATE = 'ACTIVE')"
+        f" AND {_MYSQL_ACTIVITY} = {activity:d}"
     )
 
 

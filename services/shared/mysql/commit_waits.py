@@ -12,7 +12,7 @@ from typing import Final
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.results import Row
 from services.shared.topology.channel import BinlogPosition
-from services.shared.topology.server import WaitCause
+from services.shared.topology.server import Flavor, WaitCause
 
 BACKUP_LOCK: Final = "Waiting for backup lock"
 """MariaDB's state under a global read lock. On MySQL only DDL has it."""
@@ -71,7 +71,7 @@ def committed_position(status: Mapping[str, str]) -> BinlogPosition | None:
 
 def select_sessions(dialect: Dialect) -> str:
     """Return a statement that lists at least the sessions that execute a statement."""
-    return "SHOW PROCESSLIST" if dialect.mariadb else _SELECT_THREADS
+    return _SELECT_THREADS if dialect.lists_threads else "SHOW PROCESSLIST"
 
 
 def active(sessions: Sequence[Row]) -> list[Row]:
@@ -93,14 +93,15 @@ def _slow(sessions: Sequence[Row]) -> list[Row]:
     return [session for session in active(sessions) if int(session["Time"] or 0) >= MIN_WAIT_S]
 
 
-def wait_cause(sessions: Sequence[Row], *, log_locked: bool) -> WaitCause | None:
+def wait_cause(flavor: Flavor | None, sessions: Sequence[Row], *, log_locked: bool) -> WaitCause | None:
     """Return what writes wait for; `STORAGE` stands for any long commit, `UNKNOWN` for a long change of rows.
 
     Args:
         log_locked: The binary log is locked. Without this or a waiting commit, a lack of space may concern only the
             temporary file of a query.
     """
-    if not (slow := _slow(sessions)):
+    slow = [session for session in _slow(sessions) if flavor is Flavor.MARIADB or session["State"] != BACKUP_LOCK]
+    if not slow:
         return None
     causes = [cause for cause in _STATES if _waiting(slow, cause)]
     blocks_commits = log_locked or WaitCause.STORAGE in causes
@@ -111,10 +112,10 @@ def select_blocker(dialect: Dialect, sessions: Sequence[Row]) -> str:
     """Return the statement for the session at the head of a `LOCK` wait: at most one row of `id`, `user` and `age_s`.
 
     While a flush waits for a long statement, that statement is the blocker. On MySQL, writes to its tables keep waiting
-    even after the flush was killed. MariaDB lists no metadata locks, so the holder of a granted lock is not known, and
-    the statement is then empty.
+    even after the flush was killed. Without the Performance Schema no metadata locks are listed, so the holder of a
+    granted lock is not known, and the statement is then empty.
     """
-    if not dialect.mariadb:
+    if dialect.lists_threads:
         if any(session["State"] == _TABLE_FLUSH for session in sessions):
             return _BLOCKER_IN_MYSQL.format(holds=_HAS_OPEN_TABLE, first=_IS_AWAITED_TABLE)
         return _BLOCKER_IN_MYSQL.format(holds="OBJECT_TYPE = 'GLOBAL'", first="LOCK_TYPE = 'SHARED'")
@@ -139,7 +140,7 @@ def select_disk_activity(dialect: Dialect, sessions: Sequence[Row]) -> str:
     schema = "information_schema" if dialect.mariadb else "performance_schema"
     status = f"SELECT SUM(VARIABLE_VALUE) FROM {schema}.global_status WHERE VARIABLE_NAME IN"  # noqa: S608
     written = f"({status} ('Innodb_data_written', 'Innodb_data_fsyncs', 'Binlog_bytes_written'))"
-    if not dialect.mariadb:
+    if dialect.lists_threads:
         written += (
             " + (SELECT SUM_NUMBER_OF_BYTES_WRITE FROM performance_schema.file_summary_by_event_name"
             " WHERE EVENT_NAME = 'wait/io/file/sql/binlog')"

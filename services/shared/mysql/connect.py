@@ -11,7 +11,7 @@ import ssl
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import lru_cache, partial
 from typing import Final, Protocol, Self
@@ -20,7 +20,7 @@ import pymysql
 from pymysql.constants import CLIENT, COMMAND
 
 from services.shared.mysql.client import KEY_REFUSED, CertificateUntrusted, Client, LoginUnanswered, NoCommonTls
-from services.shared.mysql.dialect import flavor_of
+from services.shared.mysql.dialect import Dialect, flavor_of
 from services.shared.mysql.errors import (
     UNKNOWN_HOST,
     AccessDenied,
@@ -173,6 +173,9 @@ class ConnectionSettings:
 
 
 _SET_NAMES: Final = "SET NAMES utf8mb4"
+_SELECT_HIDES_THREADS: Final = (
+    "SELECT NOT (@@performance_schema AND @@performance_schema_max_thread_instances) AS hides_threads"
+)
 _AUTOCOMMIT: Final = "autocommit = 1"
 """Always sent: MySQL's handshake reports autocommit whatever the server's default is, and `init_connect` runs later.
 
@@ -227,6 +230,7 @@ class MysqlConnection:
         self._socket: socket.socket | None = None
         self._aborted = False
         self._link: Client | None = None
+        self._hides_threads = False
         self._asked: tuple[str, ...] = ()  # Statements sent by `ask`, until their response was read.
         self._received = b""  # The response so far.
         self._lengths: dict[tuple[str, ...], int] = {}  # Size of the last response to the same statements.
@@ -352,10 +356,7 @@ class MysqlConnection:
                 raise TimeoutError
             if only_logs_in:
                 return
-            set_up = tuple(filter(None, (_SET_NAMES, session_statement(self.server_version, self._settings))))
-            self._link.send_commands(b"".join(map(_command, set_up)))
-            for _ in set_up:
-                self._link.read_rows()
+            self._set_up(self._link)
             if expected is not None:
                 self._require_identity(expected)
             self._pin_keys(self._link)
@@ -393,6 +394,16 @@ class MysqlConnection:
             self.close()
             problem = f"DNS is unavailable, and another server responds at its last address {self.peer}"
             raise ServerUnreachable(str(self.key), UNKNOWN_HOST, problem)
+
+    def _set_up(self, link: Client) -> None:
+        """Initialise the session, and read what the handshake does not show of the dialect, in one round trip."""
+        statements = [_SET_NAMES]
+        if settings := session_statement(self.server_version, self._settings):
+            is_mysql = flavor_of(self.server_version, "") is Flavor.MYSQL
+            statements += (settings, _SELECT_HIDES_THREADS) if is_mysql else (settings,)
+        link.send_commands(b"".join(map(_command, statements)))
+        rows = [row for _ in statements for row in link.read_rows()]
+        self._hides_threads = any(row.get("hides_threads") == 1 for row in rows)
 
     def _no_mysql(self) -> NotMysql:
         return NotMysql(str(self.key), 0, "the program at this endpoint does not speak the MySQL protocol")
@@ -679,6 +690,11 @@ class MysqlConnection:
     @property
     def is_encrypted(self) -> bool:
         return self._link is not None and self._link.is_encrypted
+
+    @property
+    def dialect(self) -> Dialect:
+        """The dialect of the open session; raises `ValueError` for an invalid server version."""
+        return replace(Dialect.of_session(self.server_version), hides_threads=self._hides_threads)
 
     @property
     def is_open(self) -> bool:

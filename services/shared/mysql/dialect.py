@@ -104,10 +104,16 @@ class Statement:
 
 @dataclass(frozen=True, slots=True)
 class Dialect:
-    """The SQL dialect of one server. Create it with `for_server`."""
+    """The SQL dialect of one server. Create it with `for_server`, or take that of a connection.
+
+    Attributes:
+        hides_threads: MySQL runs without the Performance Schema. Its tables of sessions, locks and statements are then
+            empty, without an error. Those of variables and replication still work, but name no threads.
+    """
 
     flavor: Flavor
     version: tuple[int, int, int]
+    hides_threads: bool = False
 
     @classmethod
     def for_server(cls, flavor: Flavor, version: str | tuple[int, ...]) -> Self:
@@ -151,8 +157,18 @@ class Dialect:
 
     @property
     def may_hide_metadata_locks(self) -> bool:
-        """Whether it is a MySQL server whose instrument for metadata locks is off by default."""
-        return self._before(8, 0)
+        """Whether it is a MySQL server whose instrument for metadata locks is off, at least by default."""
+        return self._before(8, 0) or self.hides_threads
+
+    @property
+    def max_channel_password_bytes(self) -> int:
+        """The longest password that a replication channel stores. That of an account may be longer."""
+        return 96 if self.mariadb else 32
+
+    @property
+    def lists_threads(self) -> bool:
+        """Whether `performance_schema.threads` has its sessions. On MariaDB it is empty by default."""
+        return not (self.mariadb or self.hides_threads)
 
     @property
     def may_refuse_gtid_mode(self) -> bool:
@@ -277,7 +293,8 @@ class Dialect:
     @property
     def processlist(self) -> str:
         """Table of the sessions. The older table takes a lock that every session needs."""
-        return "performance_schema.processlist" if self._since(8, 0, 22) else "information_schema.processlist"
+        has_newer = self._since(8, 0, 22) and self.lists_threads
+        return "performance_schema.processlist" if has_newer else "information_schema.processlist"
 
     @property
     def select_dump_threads(self) -> str:

@@ -52,6 +52,7 @@ _VARIABLES: Final = (
     "max_binlog_total_size",
     "max_connections",
     "offline_mode",
+    "performance_schema",
     "relay_log_recovery",
     "relay_log_space_limit",
     "replica_net_timeout",

@@ -137,6 +137,14 @@ def _lock_instrument(subject: Subject) -> Verdict:
     return Fault("the performance schema does not show metadata locks", remedy=remedy)
 
 
+def _performance_schema(subject: Subject) -> Verdict:
+    variable = None if subject.dialect.mariadb else subject.variable("performance_schema")
+    if variable is None or is_on(variable[1]):
+        return None
+    _, remedy = set_variable(subject.dialect, "performance_schema", "ON", Setting.FILE)
+    return Fault("its performance_schema is off", remedy=remedy)
+
+
 def errant_unknown(subject: Subject) -> Verdict:
     why = subject.instance.errant_gtid_unknown_reason
     return Undecided(why) if why and subject.is_replica else None
@@ -183,6 +191,13 @@ IDENTITY_RULES: Final = (
         Impact.RISK,
         "if a backup holds the global read lock, a promotion takes longer, and ends all sessions with RELOAD or SUPER",
         _lock_instrument,
+    ),
+    Problem(
+        "performance-schema",
+        Impact.RISK,
+        "primacy may miss a skipped transaction, cannot name the session that blocks commits, and a promotion under "
+        "the read lock of a backup takes longer",
+        _performance_schema,
     ),
     Problem("site", Impact.RISK, "the policy's site rules do not apply to it", _site),
     Problem("version-unsupported", Impact.NOTE, "failovers are not tested with this release series", _supported),

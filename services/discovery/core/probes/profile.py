@@ -11,6 +11,7 @@ from typing import Final
 from services.discovery.core.probes.replica_reports import Rows
 from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
 from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.password_expiry import seconds_left_sql
 
 LIMIT_SETTINGS: Final = ("max_connections", "max_allowed_packet")
 """Settings for which a higher value on a replica than on the primary is not a mismatch."""
@@ -106,7 +107,8 @@ def _build_selects(dialect: Dialect) -> Iterator[str]:
                 _ACCOUNT_NAME_SQL.format("FROM_USER", "FROM_HOST"),
             )
             yield _build_select("role", member, role, rows="mysql.role_edges")
-    state = f"IF({is_locked}, 'locked', IF(CAST(password_expired AS BINARY) = 'Y', 'expired', ''))"
+    is_expired = f"CAST(password_expired AS BINARY) = 'Y' OR {seconds_left_sql(dialect)} < 0"
+    state = f"IF({is_locked}, 'locked', IF({is_expired}, 'expired', ''))"
     # A few digits of the digest show a difference, and are of no use for guessing the password.
     digest = "IF(ASCII(authentication_string) = ASCII('*'), LEFT(SHA2(authentication_string, 256), 4), '')"
     yield _build_select("account", account, state, digest, rows=users)

@@ -199,9 +199,8 @@ class Baseline:
             if acknowledged < max(int(old_counters["source_wait_sessions"]), 0 if self._stands_still else 1):
                 return False
         if self._stands_still:
-            return (
-                self._advancing_cells == old_cells and wait_cause(self._rows["commit_waits"], log_locked=False) is None
-            )
+            flavor, sessions = self._server.flavor, self._rows["commit_waits"]
+            return self._advancing_cells == old_cells and wait_cause(flavor, sessions, log_locked=False) is None
         return self._advancing_cells["executed"] != old_cells["executed"]
 
 

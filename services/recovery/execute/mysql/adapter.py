@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Generator
 from concurrent.futures import Future, wait
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final
@@ -23,6 +24,7 @@ from services.recovery.export.files import Export, export_to_directory
 from services.recovery.export.table_changes import table_changes
 from services.recovery.export.transactions import changes_data, log_start_time
 from services.shared.mysql.connect import ConnectionSettings
+from services.shared.mysql.errors import MysqlError
 from services.shared.mysql.tcp import ADDRESSES
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.exclusive_resource import Lock
@@ -149,6 +151,12 @@ class MysqlAdapter:
 
     def is_unresolvable(self, key: InstanceKey, go_on: Callable[[], None]) -> bool:
         return ADDRESSES.is_unresolvable(key, _SLOW_LOOKUP_S, go_on)
+
+    def has_expired_password(self, key: InstanceKey, user: str) -> bool:
+        with suppress(MysqlError), self.session(key) as session:
+            accounts = queries.replication_accounts(session, user)
+            return bool(accounts) and all(account.has_expired for account in accounts)
+        return False
 
     def end_statement(self, key: InstanceKey, connection_id: int) -> None:
         short = _SIDE_BUDGET

@@ -89,7 +89,7 @@ class SqlSession(Session):
         self._connection.open()
         version = self._connection.server_version
         try:
-            return self._connection.connection_id, Dialect.of_session(version)
+            return self._connection.connection_id, self._connection.dialect
         except ValueError:
             self._connection.close()
             raise InvalidResponse(str(self.key), 0, f"unexpected server version {version!r}") from None

@@ -36,6 +36,7 @@ from services.recovery.health.accounts import (
     find_rejoin_problems,
     has_other_password,
 )
+from services.recovery.health.passwords import PASSWORD_EXPIRED, find_expiring_passwords, report_long_password
 from services.recovery.health.readiness import (
     report_changed_key,
     report_downgrade,
@@ -251,18 +252,22 @@ class LoginChecks:
         self._running.discard(cluster_id)
         now_s = logins.due_s = time.monotonic()
         if logins.basis is basis:
-            replication_problem = next(find_account_problems(logins.servers, logins.users), None)
-            logins.account_problem = (
-                replication_problem or self._events_problem(cluster_id, logins) or self._rejoin_problem(logins)
-            )
+            logins.account_problem = self._account_problem(cluster_id, logins)
             logins.due_s += _RETRY_S * 2 ** min(logins.failed_turns, 3) if logins.problem else period_s
             logins.failed_turns = logins.failed_turns + 1 if logins.problem else 0
             logins.begin_s, logins.valid_until_s = begin_s, now_s + 3 * period_s
 
-    def _rejoin_problem(self, logins: _ClusterLogins) -> Condition | None:
+    def _account_problem(self, cluster_id: str, logins: _ClusterLogins) -> Condition | None:
         credentials = self._settings.credentials
         user = credentials.account.user if credentials.account and not credentials.query else ""
-        return next(find_rejoin_problems(logins.servers, logins.users, user), None)
+        expiry = next(find_expiring_passwords(logins.servers, logins.users, user), None)
+        return (
+            (expiry if expiry and expiry.reason == PASSWORD_EXPIRED else None)
+            or next(find_account_problems(logins.servers, logins.users), None)
+            or self._events_problem(cluster_id, logins)
+            or next(find_rejoin_problems(logins.servers, logins.users, user), None)
+            or expiry  # A warning for two weeks must hide no fault.
+        )
 
     def _events_problem(self, cluster_id: str, logins: _ClusterLogins) -> Condition | None:
         primary = next((server for server in logins.servers if server.leads), None)
@@ -335,6 +340,9 @@ class LoginChecks:
                         return report_unusable_upstream_password(self._node.name, *unusable)
                 if lacks_replication_account(session, server):
                     return report_missing_replication_account(self._node.name, server.key)
+                joining = session.replication_account("") if server.leads else None
+                if joining and (long := report_long_password(server, joining.user, joining.password, session.dialect)):
+                    return long
                 for configured in (credentials.reader, None if credentials.query else credentials.account):
                     if wrong := self._wrong_password(session, server, configured):
                         return wrong

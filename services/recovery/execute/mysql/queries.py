@@ -41,7 +41,7 @@ from services.recovery.execute.session import (
     CommitWaits,
     OpenWrite,
 )
-from services.recovery.health.accounts import build_replication_users_query
+from services.recovery.health.accounts import ReplicationUser, build_replication_users_query
 from services.shared.mysql import application_sessions, commit_waits, privileges
 from services.shared.mysql.auth_plugins import AuthPlugin, select_auth_plugins
 from services.shared.mysql.binlog import listed_earlier_gtids
@@ -120,7 +120,8 @@ def statements_of(session: SqlSession, reading: Ahead) -> Sequence[str]:
         case Ahead.SETTINGS:
             return SELECT_CONNECTIONS, SELECT_APPLIERS, select_filters(dialect)
         case Ahead.WAITING_APPLIERS:
-            return (_WAITING_APPLIERS if dialect.names_transactions else _COORDINATORS,)
+            select = _WAITING_APPLIERS if dialect.names_transactions else _COORDINATORS
+            return (select.format(threads=_COORDINATOR_THREADS if dialect.lists_threads else _ONLY_COORDINATOR),)
         case Ahead.HALF_TRANSACTION:
             return (_HALVES,)
         case Ahead.STORED_ACCOUNT:
@@ -306,6 +307,11 @@ _MYSQL_APPLIERS: Final = (
 _MARIADB_APPLIERS: Final = (
     "SELECT ID AS id, STATE AS state FROM information_schema.processlist WHERE COMMAND IN ('Slave_SQL', 'Slave_worker')"
 )
+_SYSTEM_THREADS: Final = (
+    "SELECT ID AS id, STATE AS state FROM information_schema.processlist"
+    " WHERE USER = 'system user' AND STATE NOT REGEXP 'source|master'"
+)
+"""MySQL without the Performance Schema: only its states, which name the source, tell an IO thread from an applier."""
 _ROW_LOCK_WAITS: Final = (
     "SELECT trx_mysql_thread_id AS id FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'"
 )
@@ -313,12 +319,16 @@ _NOT_EXECUTING: Final = re.compile(r"waiting|relay log", re.IGNORECASE)
 """Thread states of an applier that waits for a lock, for disk space or for events. That of a row lock is not shown."""
 
 
+def _select_appliers(dialect: Dialect) -> str:
+    if dialect.mariadb:
+        return _MARIADB_APPLIERS
+    return _MYSQL_APPLIERS if dialect.lists_threads else _SYSTEM_THREADS
+
+
 def applier_activity(session: SqlSession) -> str:
     """Return the state of an applier thread that executes, such as `altering table`; empty if none is known to."""
     try:
-        appliers, waits = session.query(
-            _MARIADB_APPLIERS if session.dialect.mariadb else _MYSQL_APPLIERS, _ROW_LOCK_WAITS
-        )
+        appliers, waits = session.query(_select_appliers(session.dialect), _ROW_LOCK_WAITS)
     except (PrivilegeMissing, StatementFailed):
         return ""
     blocked = {row["id"] for row in waits}
@@ -335,13 +345,11 @@ def uncommitted_applier_rows(session: SqlSession) -> int:
     Global counters would not do: on MySQL 5.7, the temporary tables of primacy's own queries raise them.
     """
     try:
-        appliers, transactions = session.query(
-            _MARIADB_APPLIERS if session.dialect.mariadb else _MYSQL_APPLIERS, _CHANGED_ROWS
-        )
+        appliers, transactions = session.query(_select_appliers(session.dialect), _CHANGED_ROWS)
     except (PrivilegeMissing, StatementFailed):
         return 0
-    ids = {row["id"] for row in appliers}  # MySQL lists none without the Performance Schema.
-    return sum(int(row["count"]) for row in transactions if row["id"] in ids or not ids)
+    ids = {row["id"] for row in appliers}
+    return sum(int(row["count"]) for row in transactions if row["id"] in ids)
 
 
 _BINDS_ALL: Final = (
@@ -483,9 +491,14 @@ def stored_account(session: SqlSession, channel: str) -> ReplicationAccount | No
     return _first(session, _STORED + literal(channel))
 
 
+def replication_accounts(session: SqlSession, user: str) -> list[ReplicationUser]:
+    (rows,) = session.query(build_replication_users_query(session.dialect))
+    return [ReplicationUser.of(row) for row in rows if row["name"] == user]
+
+
 def may_replicate(session: SqlSession, user: str) -> bool:
     try:
-        return any(row["name"] == user for row in session.query(build_replication_users_query(session.dialect))[0])
+        return any(not account.has_expired for account in replication_accounts(session, user))
     except (PrivilegeMissing, StatementFailed):
         return True
 
@@ -574,12 +587,13 @@ _LOCK_PROBE: Final = "SET STATEMENT lock_wait_timeout = 0 FOR SELECT 1 FROM {tab
 """MariaDB does not show which session holds a lock. This fails under `FLUSH TABLES WITH READ LOCK`, under a lock on
 the table and, if the table is not transactional, under `BACKUP STAGE BLOCK_COMMIT`."""
 _NOT_TRANSACTIONAL: Final = "mysql.help_topic"
-_WAITING_LOCK_PROBE: Final = (
-    "SET @lock_wait_timeout = @@SESSION.lock_wait_timeout, SESSION lock_wait_timeout = 1",
-    "SELECT 1 FROM mysql.help_topic LIMIT 0 FOR UPDATE",
-    "SET SESSION lock_wait_timeout = @lock_wait_timeout",
-)
+_SHORTEN_LOCK_WAIT: Final = "SET @lock_wait_timeout = @@SESSION.lock_wait_timeout, SESSION lock_wait_timeout = 1"
+_RESTORE_LOCK_WAIT: Final = "SET SESSION lock_wait_timeout = @lock_wait_timeout"
+_WAITING_LOCK_PROBE: Final = "SELECT 1 FROM mysql.help_topic LIMIT 0 FOR UPDATE"
 """The probe for MySQL 5.7, whose minimum timeout is 1 s. It waits for the lock before `super_read_only` refuses it."""
+_EVENT_LOCK_PROBE: Final = "ALTER EVENT mysql.no_such_event_of_primacy DISABLE"
+"""The probe for later versions, on which `FOR UPDATE` needs a privilege to write. It always fails, so it is never
+logged. `super_read_only` refuses it at once, so on a replica only a waiting applier shows the lock."""
 _TABLES_IN_USE: Final = "SHOW OPEN TABLES WHERE In_use > 0"
 _MAX_TABLES: Final = 100
 """A dump locks all tables of a database, so a part of those in use shows it."""
@@ -627,7 +641,7 @@ _WAITING_APPLIERS: Final = (
     " AS busy"
     " FROM performance_schema.replication_connection_status c"
     " JOIN performance_schema.replication_applier_status_by_coordinator a USING (CHANNEL_NAME)"
-    " JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID"
+    " JOIN {threads}"
     " WHERE c.SERVICE_STATE <> 'ON' AND c.QUEUEING_TRANSACTION <> ''"
     " AND a.PROCESSING_TRANSACTION = c.QUEUEING_TRANSACTION"
     " AND a.PROCESSING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP = c.QUEUEING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP"
@@ -643,11 +657,17 @@ found nothing else since its start. `busy`: a worker is still applying an earlie
 _COORDINATORS: Final = (
     "SELECT a.CHANNEL_NAME AS channel, t.PROCESSLIST_ID AS id"
     " FROM performance_schema.replication_applier_status_by_coordinator a"
-    " JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID"
+    " JOIN {threads}"
     " JOIN performance_schema.replication_connection_status c USING (CHANNEL_NAME) WHERE c.SERVICE_STATE <> 'ON'"
 )
 """MySQL 5.7 does not show what an applier waits for. Only parallel appliers block a stop, and have a coordinator."""
-_LEFT: Final = "SELECT 1 FROM performance_schema.threads WHERE PROCESSLIST_ID IN ({appliers})"
+_COORDINATOR_THREADS: Final = "performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID"
+_ONLY_COORDINATOR: Final = (
+    "(SELECT ID AS PROCESSLIST_ID FROM information_schema.processlist"
+    " WHERE USER = 'system user' AND STATE LIKE '%has read all relay log%') t ON a.SERVICE_STATE = 'ON'"
+    " AND (SELECT COUNT(*) FROM performance_schema.replication_applier_status WHERE SERVICE_STATE = 'ON') = 1"
+)
+"""Without the Performance Schema, the thread of a channel is known only if no other channel has an applier."""
 _HALVES: Final = "SELECT 1 FROM performance_schema.replication_connection_status WHERE QUEUEING_TRANSACTION <> ''"
 _HAS_WORKERS: Final = "SELECT 1 FROM DUAL WHERE @@GLOBAL.slave_parallel_threads > 0"
 _BUSY_WORKERS: Final = (
@@ -771,14 +791,23 @@ def is_locked(session: SqlSession, *, tables: bool = False) -> bool:
     if not session.dialect.mariadb:
         if lock_holders(session, tables=tables):
             return True
-        return session.dialect.may_hide_metadata_locks and _is_lock_wait_timeout(
-            session, _WAITING_LOCK_PROBE, 3 * READ_TIMEOUT
-        )
+        return session.dialect.may_hide_metadata_locks and _has_hidden_lock(session)
     probed = [_NOT_TRANSACTIONAL]
     for row in session.query(_TABLES_IN_USE)[0] if tables else ():
         with suppress(ValueError):
             probed.append(f"{identifier(str(row['Database']))}.{identifier(str(row['Table']))}")
     return _is_lock_wait_timeout(session, [_LOCK_PROBE.format(table=table) for table in probed[:_MAX_TABLES]])
+
+
+def _has_hidden_lock(session: SqlSession) -> bool:
+    """Return whether a session holds the global read lock on a MySQL server that does not list its locks."""
+    is_recent = session.dialect.divides_super
+    if is_recent and any(client.awaits_lock for client in clients(session)):
+        return True
+    probe = _EVENT_LOCK_PROBE if is_recent else _WAITING_LOCK_PROBE
+    is_blocked = _is_lock_wait_timeout(session, (_SHORTEN_LOCK_WAIT, probe), 3 * READ_TIMEOUT)
+    session.query(_RESTORE_LOCK_WAIT)  # An error ends the statements of a round trip.
+    return is_blocked
 
 
 def _is_lock_wait_timeout(session: SqlSession, probes: Sequence[str], within: timedelta = READ_TIMEOUT) -> bool:
@@ -984,7 +1013,15 @@ def clients(session: SqlSession, *, stalled: bool = False) -> list[Client]:
         ]
     else:
         rows = session.query(f"{_SESSIONS}{session.dialect.processlist}")[0]
+    _require_own_session(session, rows)
     return [_client(row) for row in rows if row["id"] != row["mine"]]
+
+
+def _require_own_session(session: SqlSession, rows: Sequence[Row]) -> None:
+    """Raise `StatementFailed` for a process list that lacks the session which has read it: it may lack any other."""
+    if not any(row["id"] == session.connection_id for row in rows):
+        problem = "its process list is incomplete: check the variables that begin with performance_schema"
+        raise StatementFailed(str(session.key), 0, problem)
 
 
 def _client(row: Row) -> Client:
@@ -1005,8 +1042,9 @@ def application_activity(session: SqlSession) -> list[ApplicationSession]:
     rows, (status,), *others = session.query(
         application_sessions.select_sessions(session.dialect),
         application_sessions.INNODB_STATUS,
-        *([] if session.dialect.mariadb else [application_sessions.MYSQL_BUSY]),
+        *([application_sessions.MYSQL_BUSY] if session.dialect.lists_threads else []),
     )
+    _require_own_session(session, rows)
     transactions = application_sessions.in_transaction(str(status["Status"]))
     busy = {int(row["id"]) for result in others for row in result} | (transactions or set())
     return [
@@ -1042,7 +1080,8 @@ def waiting_statements(session: SqlSession) -> set[int]:
 
 
 def wait_cause(session: SqlSession) -> WaitCause | None:
-    return commit_waits.wait_cause(session.query(commit_waits.select_sessions(session.dialect))[0], log_locked=True)
+    (sessions,) = session.query(commit_waits.select_sessions(session.dialect))
+    return commit_waits.wait_cause(session.dialect.flavor, sessions, log_locked=True)
 
 
 def uncommitted(session: SqlSession) -> set[int]:
@@ -1120,7 +1159,11 @@ def waiting_appliers(session: SqlSession) -> list[Applier]:
 
 
 def has_threads(session: SqlSession, connection_ids: Collection[int]) -> bool:
-    return bool(session.query(_LEFT.format(appliers=", ".join(map(str, connection_ids))))[0])
+    dialect, ids = session.dialect, ", ".join(map(str, connection_ids))
+    table, column = (
+        ("performance_schema.threads", "PROCESSLIST_ID") if dialect.lists_threads else (dialect.processlist, "ID")
+    )
+    return bool(session.query(f"SELECT 1 FROM {table} WHERE {column} IN ({ids})")[0])  # noqa: S608
 
 
 def has_half_transaction(session: SqlSession) -> bool:

@@ -23,15 +23,21 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
 from services.recovery.core.servers.record import ClusterRecord
-from services.recovery.health.accounts import ReplicationUser, find_account_problems, find_rejoin_problems
+from services.recovery.health.accounts import (
+    ReplicationUser,
+    find_account_problems,
+    find_rejoin_problems,
+)
 from services.recovery.health.budget import Budget
 from services.recovery.health.group import GroupView, report_disk_nearly_full, why_blind
 from services.recovery.health.monitor import HealthMonitor
+from services.recovery.health.passwords import find_expiring_passwords, report_long_password
 from services.recovery.health.readiness import report_failed_login
 from services.recovery.health.sentences import Sentence
 from services.recovery.health.verdict import ANALYSIS_CONDITION_TYPES, build_cluster_health, build_fleet_health
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
+from services.shared.mysql.dialect import Dialect
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import LossRule, Mode, WithoutObservers
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
@@ -319,6 +325,58 @@ def test_replicas_need_their_account_on_each_candidate(
     servers = [primary(), replica("a", settings=settings), replica("b", settings=settings, log_bin=False)]
     problems = find_account_problems(servers, {P: on_primary, key("a"): on_candidate, key("b"): []})
     assert [problem.reason for problem in problems] == reasons
+
+
+DAY_S = 86_400
+
+
+@pytest.mark.parametrize(
+    ("on_primary", "on_candidate", "reported"),
+    [
+        pytest.param(None, None, [], id="never"),
+        pytest.param(14 * DAY_S, 14 * DAY_S, [], id="later"),
+        pytest.param(14 * DAY_S - 1, None, [("replication-password-expires", "p:3306")], id="within-two-weeks"),
+        pytest.param(
+            DAY_S,
+            -1,
+            [("replication-password-expired", "a:3306"), ("replication-password-expires", "p:3306")],
+            id="only-on-the-candidate",
+        ),
+    ],
+)
+def test_expiry_is_reported_two_weeks_before(
+    on_primary: int | None, on_candidate: int | None, reported: list[tuple[str, str]]
+) -> None:
+    unused = [REPL._replace(host="localhost", seconds_left=-1), ReplicationUser("dba", seconds_left=-1)]
+    users = {P: [REPL._replace(seconds_left=on_primary), *unused], key("a"): [REPL._replace(seconds_left=on_candidate)]}
+    problems = find_expiring_passwords([primary(), replica("a", settings=ChannelSettings(user="repl"))], users)
+    assert [(problem.reason, problem.instance) for problem in problems] == reported
+
+
+@pytest.mark.parametrize(("io_errno", "is_logged"), [(0, True), (1862, False)])
+def test_expiry_is_ended_without_logging_if_a_replica_is_refused(io_errno: int, is_logged: bool) -> None:
+    connected = replica("a", settings=ChannelSettings(user="repl"))
+    servers = [primary(reading=READ), replace(connected, channels=(replace(connected.channels[0], io_errno=io_errno),))]
+    (problem,) = find_expiring_passwords(servers, {P: [REPL._replace(seconds_left=-1)]})
+    statements = problem.advice.options[0].steps[0].run_sql.statements
+    assert "ALTER USER 'repl'@'%' PASSWORD EXPIRE NEVER" in statements
+    assert ("SET sql_log_bin = 0" not in statements) is is_logged
+
+
+@pytest.mark.parametrize(
+    ("version", "password", "fits"),
+    [
+        ("8.4.2", "x" * 32, True),
+        ("8.4.2", "x" * 33, False),
+        ("8.4.2", "é" * 17, False),
+        ("10.11.6-MariaDB", "x" * 96, True),
+        ("10.11.6-MariaDB", "x" * 97, False),
+    ],
+)
+def test_replication_password_must_fit_into_a_channel(version: str, password: str, fits: bool) -> None:
+    problem = report_long_password(primary(), "repl", password, Dialect.of_session(version))
+    assert (problem is None) is fits
+    assert password not in str(problem)
 
 
 @pytest.mark.parametrize(

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from services.discovery.core.detectors.commit_progress import CommitProgress
-from services.shared.mysql.commit_waits import wait_cause
+from services.shared.mysql.commit_waits import BACKUP_LOCK, wait_cause
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import SemiSync, WaitCause
+from services.shared.topology.server import Flavor, SemiSync, WaitCause
 from tests.unit.discovery.fleets import at, key
 
 STATES = {
@@ -43,7 +43,7 @@ STATES = {
 def test_cause_after_a_minute(facts: dict[str, int], expected: WaitCause | None) -> None:
     progress, server = CommitProgress(), Instance(key("p"), read_only=False)
     sessions = [{"Command": "Query", "State": STATES[name], "Time": facts[name]} for name in STATES.keys() & facts]
-    cause = wait_cause(sessions, log_locked=False)
+    cause = wait_cause(Flavor.MYSQL, sessions, log_locked=False)
     for second in range(60):
         newer = replace(server, executed_gtid_set=f"0-1-{1 + second * facts.get('commits_per_s', 0)}")
         activity = [
@@ -83,7 +83,7 @@ def test_sessions_are_read_if_the_log_grows_without_acknowledgements(
 )
 def test_only_a_write_counts_in_an_unlisted_state(statement: str | None, expected: WaitCause | None) -> None:
     session = {"Command": "Query", "State": "System lock", "Time": 9, "Info": statement}
-    assert wait_cause([session], log_locked=False) is expected
+    assert wait_cause(Flavor.MYSQL, [session], log_locked=False) is expected
 
 
 @pytest.mark.parametrize(
@@ -92,4 +92,10 @@ def test_only_a_write_counts_in_an_unlisted_state(statement: str | None, expecte
 )
 def test_pending_flush_is_a_lock_only_if_a_write_waits_for_it(statement: str, cause: WaitCause | None) -> None:
     session = {"Command": "Query", "Time": "20", "State": "Waiting for table flush", "Info": statement}
-    assert wait_cause([session], log_locked=False) is cause
+    assert wait_cause(Flavor.MYSQL, [session], log_locked=False) is cause
+
+
+def test_only_on_mariadb_does_the_backup_lock_stop_commits() -> None:
+    session = {"Command": "Query", "Time": "20", "State": BACKUP_LOCK, "Info": "ALTER TABLE t ENGINE = InnoDB"}
+    assert wait_cause(Flavor.MARIADB, [session], log_locked=False) is WaitCause.LOCK
+    assert wait_cause(Flavor.MYSQL, [session], log_locked=False) is None
