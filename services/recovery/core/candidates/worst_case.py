@@ -21,9 +21,9 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT
 from services.recovery.core.servers.positions import find_channel, with_relay_log_applied
 from services.recovery.core.servers.replicate_from import get_configured_delay
-from services.shared.mysql.gtid import difference
+from services.shared.mysql.gtid import MariadbGtidSet, difference
 from services.shared.registry.durability import may_acknowledge, never_falls_back
-from services.shared.topology.channel import ThreadState
+from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -181,11 +181,25 @@ def _as_read_at_once(situation: Situation) -> Situation:
     if len(positions) < 2:
         return situation
     newest = reduce(lambda first, second: first if first.follows(second) else second, positions)
-    gtid_sets = ",".join(filter(None, (channel.received_gtid_set for _, channel in connected)))
-    received = difference(situation.primary.flavor, gtid_sets)
+    received = _unite_received(situation.primary, connected)
     replicas = []
     for replica, channel in connected:
         levelled_channel = altered(channel, read_position=newest, received_gtid_set=received)
         channels = tuple(levelled_channel if other is channel else other for other in replica.channels)
         replicas.append(altered(replica, channels=channels))
     return situation.with_readings(replicas)
+
+
+def _unite_received(primary: Instance, connected: Sequence[tuple[Instance, ReplicationChannel]]) -> str:
+    """Return the transactions that any of the replicas has received from the primary.
+
+    On MariaDB, each channel of a replica also shows the domains of its other channels. For example, a replica of two
+    clusters reports `0-1-90,7-5-40` for both, but only 0-1-90 has come from this primary.
+    """
+    received = ",".join(filter(None, (channel.received_gtid_set for _, channel in connected)))
+    if primary.flavor is not Flavor.MARIADB:
+        return difference(primary.flavor, received)
+    single_source = (channel.received_gtid_set for replica, channel in connected if len(replica.channels) == 1)
+    own = MariadbGtidSet.parse(",".join(filter(None, (primary.served_gtid_set, *single_source))))
+    gtids = MariadbGtidSet.parse(received)
+    return str(gtids.without_domains(gtids.domains() - own.domains()))
