@@ -14,6 +14,7 @@ from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import has_restarted
+from services.shared.topology.role import REPLACED
 
 MAX_BACKUP_HOURS: Final = 2
 _MAX_BACKUP: Final = timedelta(hours=MAX_BACKUP_HOURS)
@@ -47,6 +48,8 @@ class Backups:
             before = server if server.replicating else last_replicating.get(server.key, server)
             self._last_replicating[server.key] = before
             stop, reason = earlier.get(server.key), ""
+            if server.role in REPLACED:
+                continue  # primacy itself keeps the applier of a former primary stopped, until it can rejoin.
             if server.channels and all(map(_only_receives, server.channels)):
                 if has_restarted(before, server):
                     continue  # It has not replicated since its restart, so no backup tool will start it.

@@ -28,6 +28,7 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.step import StepState
 from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.fence import UNNAMED_CLIENT
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, is_applying, keep_read_lock
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
@@ -37,7 +38,6 @@ from services.shared.topology.value import altered
 
 WATCH: Final = timedelta(milliseconds=500)
 """Enough for clients that reconnect immediately or after a short pause; applications use the new primary by then."""
-_UNNAMED: Final = "a privileged client"
 
 
 class StillWritten(StepFailed):
@@ -61,11 +61,11 @@ def _known_privileged_clients(work: AnyWork) -> list[str]:
         try:
             clients = work.session.privileged_accounts()
         except (PrivilegeMissing, StatementFailed):
-            return [_UNNAMED]
+            return [UNNAMED_CLIENT]
     if not clients and successor is not None:
         with suppress(MysqlError), work.reader(successor) as session:
             clients = session.privileged_clients()
-    return sorted(clients) or ([_UNNAMED] if work.instance.read_only_write_time is not None else [])
+    return sorted(clients) or ([UNNAMED_CLIENT] if work.instance.read_only_write_time is not None else [])
 
 
 def release_as_replica(work: AnyWork, start: Operations = ()) -> str:
@@ -75,7 +75,7 @@ def release_as_replica(work: AnyWork, start: Operations = ()) -> str:
     """
     known = _known_privileged_clients(work)
     work.send(SetReadLock(True), work.limits.block_wait)
-    clients: Sequence[str] = known or ([_UNNAMED] if work.session.has_refused_writes() else [])
+    clients: Sequence[str] = known or ([UNNAMED_CLIENT] if work.session.has_refused_writes() else [])
     if not clients:
         work.admit(work.limits.block_wait)
         clients = _still_writing(work)
@@ -120,7 +120,9 @@ def resume_after_foreign_writes(work: AnyWork, before: Instance) -> None:
         work.send(SetReadLock(True), bound)
     if work.read().binlog_gtid_position != server.binlog_gtid_position:
         keep_read_lock(work)
-        raise NotLocked(f"{_UNNAMED} has just written here: point that client at the primary, then rebuild the server")
+        raise NotLocked(
+            f"{UNNAMED_CLIENT} has just written here: point that client at the primary, then rebuild the server"
+        )
 
 
 def _require_bound(work: AnyWork, start: Operations) -> None:
@@ -166,7 +168,7 @@ def _still_writing(work: AnyWork) -> tuple[str, ...]:
         if waiting := work.session.waiting_writers():
             return waiting
         if work.session.has_refused_writes():
-            return (_UNNAMED,)
+            return (UNNAMED_CLIENT,)
     return ()
 
 

@@ -65,6 +65,7 @@ from services.recovery.health.group import (
 )
 from services.recovery.health.history import ClusterHistory
 from services.recovery.health.next_step import Installation, advise_next_step
+from services.recovery.health.own_stops import explain_own_stops
 from services.recovery.health.protection import add_missing_protection
 from services.recovery.health.readiness import DryRun
 from services.recovery.health.replicas import list_replica_verdicts
@@ -543,6 +544,7 @@ class HealthMonitor:
         analysed = [accept_harmless_errant(condition, harmless) for condition in analysed]
         analysed = [add_degradation(condition, cluster, earlier, now) for condition in analysed]
         history = state.history_of(cluster_id)
+        analysed = [explain_own_stops(condition, cluster, history) for condition in analysed]
         if primary and shared.blindness is None:
             situation = Situation(cluster, primary.key, now)
             analysed = [add_missing_protection(cause, situation, history, refusals, earlier) for cause in analysed]

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from typing import Final
 
 from services.recovery.core.model.hooks import HookCall, HookPoint
 from services.recovery.core.model.operations import (
@@ -32,6 +33,9 @@ from services.recovery.core.steps.command import Command, Context, DryRun, StepR
 from services.recovery.core.steps.read_only import refuse_writes
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance
+
+UNNAMED_CLIENT: Final = "a privileged client"
+"""Stands in the text of a step for a client that has written despite a fence, and was gone before it was seen."""
 
 
 @dataclass(frozen=True, kw_only=True)

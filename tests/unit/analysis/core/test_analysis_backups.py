@@ -11,6 +11,7 @@ import pytest
 from services.analysis.core.backups import Backups
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
 from tests.unit.analysis.builders import a_replica, at
 
 RUNNING = a_replica(1)
@@ -44,3 +45,7 @@ def test_forgotten_backup_stop_raises_the_alarm_despite_a_reconnect() -> None:
 )
 def test_order_or_error_is_no_backup(facts: dict[str, Any]) -> None:
     assert not excused_minutes({0: stopped(**facts)})
+
+
+def test_applier_that_primacy_keeps_stopped_is_no_backup() -> None:
+    assert excused_minutes({0: replace(stopped(), role=Role.REPLICA), 1: replace(stopped(), role=Role.FENCED)}) == [0]
