@@ -26,7 +26,7 @@ from services.discovery.publisher import Publisher, needs_every_reading
 from services.discovery.settings import DiscoverySettings
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.shortfall import Lack
+from services.shared.topology.shortfall import OF_APPLIER
 
 log = logging.getLogger(__name__)
 
@@ -107,7 +107,7 @@ class Watch:
             return False
         if server.upstreams or server.other_endpoints or server.unread_endpoints or server.allows_anonymous:
             return False
-        if any(shortfall.lack is Lack.STANDSTILL for shortfall in server.shortfalls):
+        if any(shortfall.lack in OF_APPLIER for shortfall in server.shortfalls):
             return False
         if not server.channels:
             return not (self._settings.write_probe_table or needs_every_reading(server))

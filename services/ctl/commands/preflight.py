@@ -24,7 +24,12 @@ from services.shared.runtime.clock import monotonic_s
 
 _BREAKS, _NOTE = analysis_pb2.ADVICE_SEVERITY_CRITICAL, analysis_pb2.ADVICE_SEVERITY_NOTE
 _PENDING_S, _POLL_S = 10.0, 0.5
-_LISTED_BY_ANALYSIS: Final = ("no-ready-replica", "server-certificate-expires", "server-certificate-expired")
+_LISTED_BY_ANALYSIS: Final = (
+    "no-ready-replica",
+    "server-id",
+    "server-certificate-expires",
+    "server-certificate-expired",
+)
 _NOTES: Final = (
     "policy",
     "downtime",
@@ -37,6 +42,7 @@ _NOTES: Final = (
     "events-stopped",
     "hook-check-failed",
     "rejoin-login-refused",
+    "replication-password-expires",
     "router-unchecked",
 )
 """The causes of `FailoverReady` that an operator has chosen, or despite which a failover would work."""

@@ -311,6 +311,14 @@ class Requests:
             raise PlanRefused(
                 str(server.key), planned.refusal or PlanRefusal.PRIMARY_NOT_FOUND, planned.refusal_reason, {}
             )
+
+        async def plan_as_discovered() -> Plan:
+            return self._dry_run(replace(self._node.situation(server.key), kind=planned.kind, target=primary.endpoint))
+
+        # The recovery plans with the settings that discovery has, and an operator may have just corrected one.
+        await self._node.confirmed(
+            server.cluster_id, plan_as_discovered, lambda stale: stale.refusal is PlanRefusal.NOWHERE_TO_RELOCATE
+        )
         recovery = requested_attachment(
             self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner
         )

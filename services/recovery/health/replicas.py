@@ -8,8 +8,20 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import ReplicaVerdict
 
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.model.operations import dialect_of
 from services.recovery.health.group import report_not_ready
-from services.shared.replication.readiness import Grade, MismatchSeverity, Readiness, any_by_gtid, reasons_of, text_of
+from services.shared.advice.advice import Advice, RunSql
+from services.shared.advice.replication import NEW_SERVER_ID
+from services.shared.mysql.change_source import change_channel
+from services.shared.replication.readiness import (
+    Grade,
+    MismatchSeverity,
+    Peers,
+    Readiness,
+    any_by_gtid,
+    reasons_of,
+    text_of,
+)
 from services.shared.topology.instance import Instance
 from services.shared.topology.shortfall import Lack
 
@@ -43,11 +55,38 @@ def check_for_ready_replica(cluster: Cluster, primary: Instance) -> Iterator[Con
         yield report_not_ready("no-ready-replica", evidence, reasons[0].work_on(best), best.key)
 
 
-def find_server_problems(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
-    """Yield expiring certificates, and the differing settings of a primary that was promoted as a last resort.
+def _find_breaking_settings(servers: Sequence[Instance], primary: Instance) -> Iterator[Condition]:
+    """Yield the settings of replicas that work now, and that no dry run of a failover shows to be wrong."""
+    peers = Peers(servers)
+    for replica in servers:
+        # The nodes of a Galera cluster are meant to share their ID.
+        if replica.key == primary.key or replica.group or replica.downtime or replica.reading.has_failed:
+            continue
+        if twin := peers.why_id_shared(replica):
+            evidence = f"{replica.key} could not replicate from every other server, because {twin}"
+            yield report_not_ready("server-id", evidence, NEW_SERVER_ID.format(server=replica.key), replica.key)
+        for channel in replica.channels_in_use:
+            if channel.settings is not None and channel.settings.source_auto_failover:
+                yield _report_own_failover(replica, channel.name)
 
-    The condition `Writable` reports the missing accounts of such a primary.
+
+def _report_own_failover(replica: Instance, channel: str) -> Condition:
+    evidence = (
+        f"if the primary fails, {replica.key} chooses a source by itself, which may not be the new primary: "
+        "its channel has SOURCE_CONNECTION_AUTO_FAILOVER = 1"
+    )
+    dialect = dialect_of(replica)
+    change = change_channel(dialect, channel, "SOURCE_CONNECTION_AUTO_FAILOVER = 0")
+    statements = str(dialect.stop_replica(channel)), change, str(dialect.start_replica(channel))
+    return report_not_ready("source-auto-failover", evidence, Advice.of(RunSql(replica.key, statements)), replica.key)
+
+
+def find_server_problems(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
+    """Yield expiring certificates, settings that break a failover, and those in which a new primary differs.
+
+    The condition `Writable` reports the missing accounts of a primary that was promoted as a last resort.
     """
+    yield from _find_breaking_settings(cluster.servers, primary)
     for server in sorted(cluster.servers, key=lambda server: server.key != primary.key):  # Few causes are kept.
         for reason in reasons_of(() if server.downtime or server.reading.has_failed else server.shortfalls):
             if reason.kind in (Lack.CERTIFICATE_EXPIRES, Lack.CERTIFICATE_EXPIRED):

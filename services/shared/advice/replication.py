@@ -22,6 +22,7 @@ GTID_OUT_OF_ORDER: Final = 1950
 """The error of MariaDB's `gtid_strict_mode` after a replica has logged a statement of its own."""
 
 NEW_UUID: Final = "give {server} its own server UUID: remove auto.cnf from its data directory, and restart it"
+NEW_SERVER_ID: Final = "give {server} its own server_id, with SET GLOBAL and in its option file"
 
 _UNLOGGED: Final = "on {replica}, with sql_log_bin = 0"
 _REMEDIES: Final = {

@@ -15,6 +15,12 @@ from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 
 MARIADB_GTID: Final = re.compile(r"\b(\d{1,10})-(\d{1,10})-(\d{1,20})\b")
 MAGIC: Final = b"\xfebin"
+EVENTS_UP_TO_FIRST_GTID: Final = 6
+"""How many events of a MariaDB file include the GTID of its first transaction.
+
+Before it come the format, `Start_encryption` with `encrypt_binlog`, the GTID list, and up to two checkpoints: after a
+rotation, a second one follows as soon as the commits of the previous file are durable.
+"""
 ENCRYPTED_MAGIC: Final = b"\xfdbin"
 HEADER: Final = struct.Struct("<IBIIIH")
 """Of each event: time, type, server ID, size, offset of the next event, flags."""

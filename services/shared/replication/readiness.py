@@ -46,6 +46,7 @@ class FailedCheck(enum.Enum):
     BANNED = "banned"
     NO_LOG = "no-log"
     SERVER_ID = "server-id"
+    GTID_MODE = "gtid-mode"
     PURGED = "purged"
     ERRANT = "errant"
     DRIFT = "drift"
@@ -96,6 +97,7 @@ EFFECTS: Final[Mapping[FailedCheck | Lack, Effect]] = {
         work="complete its binary log with `primacy preflight {server} --apply`, and restart it",
     ),
     FailedCheck.SERVER_ID: Effect(Grade.LAST_RESORT),
+    FailedCheck.GTID_MODE: Effect(Grade.LAST_RESORT),
     FailedCheck.PURGED: Effect(Grade.LAST_RESORT, work="rebuild {server}"),
     FailedCheck.ERRANT: Effect(Grade.LAST_RESORT),
     FailedCheck.DRIFT: Effect(Grade.LAST_RESORT),
@@ -104,6 +106,7 @@ EFFECTS: Final[Mapping[FailedCheck | Lack, Effect]] = {
     FailedCheck.DELAYED: Effect(Grade.LAST_RESORT, work="add a replica without a delay"),
     FailedCheck.UNCHECKED_RESTART: Effect(Grade.READY),
     Lack.STANDSTILL: Effect(Grade.LAST_RESORT, MismatchSeverity.OLD_DATA, hides_age=True),
+    Lack.MISSED_TRANSACTIONS: Effect(Grade.LAST_RESORT, MismatchSeverity.OLD_DATA, hides_age=True),
     Lack.ACCOUNT: Effect(Grade.LAST_RESORT, MismatchSeverity.ACCESS_DENIED, _COPY),
     Lack.PASSWORD: Effect(Grade.LAST_RESORT, MismatchSeverity.ACCESS_DENIED, _COPY),
     Lack.GRANTS: Effect(Grade.LAST_RESORT, MismatchSeverity.ACCESS_DENIED, _COPY),
@@ -249,6 +252,9 @@ def readiness_of(
         FailedCheck.BANNED: ban or _own_ban(replica, drifts),
         FailedCheck.NO_LOG: why_without_log(replica),
         FailedCheck.SERVER_ID: peers and peers.why_id_shared(replica),
+        FailedCheck.GTID_MODE: replica.allows_anonymous
+        and any(channel.gtid_positioning for channel in channels)
+        and f"its gtid_mode is {replica.gtid_mode}",
         FailedCheck.PURGED: peers and peers.why_log_missing(replica),
         FailedCheck.ERRANT: replica.errant_gtid_set and "it has errant transactions",
         FailedCheck.DRIFT: handling_of(drifts).promoted is Use.LAST and drift_text(drifts),

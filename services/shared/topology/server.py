@@ -116,6 +116,7 @@ class ServerSettings:
     idle_events: tuple[IdleEvent, ...] = ()
     startup_options: tuple[str, ...] = ()
     gtid_domain_id: int | None = None
+    storage_features: tuple[str, ...] = ()
 
 
 class GroupMemberState(enum.Enum):

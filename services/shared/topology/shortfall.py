@@ -14,6 +14,7 @@ class Lack(enum.Enum):
 
     UNKNOWN = "unknown"
     STANDSTILL = "standstill"
+    MISSED_TRANSACTIONS = "missed-transactions"
     ACCOUNT = "account"
     PASSWORD = "password"  # noqa: S105
     GRANTS = "grants"
@@ -31,6 +32,8 @@ class Lack(enum.Enum):
     """Only in instances that 0.1.0 has stored."""
 
 
+OF_APPLIER: Final = (Lack.STANDSTILL, Lack.MISSED_TRANSACTIONS)
+"""What the probes themselves find. All other kinds need a login of their own."""
 OF_SCHEMA: Final = (Lack.OBJECT, Lack.DEFINITION)
 """The differences between two schemas that applications would notice."""
 

@@ -11,6 +11,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
+from itertools import islice
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import LostDataCenter
@@ -30,6 +31,7 @@ from services.shared.advice.advice import (
     by_hand,
 )
 from services.shared.advice.login import ENABLE_TLS, INCONCLUSIVE_FAILURES, explain_failed_probe, refused_login_remedy
+from services.shared.advice.replication import NEW_SERVER_ID
 from services.shared.mysql.commit_waits import MIN_WAIT_S
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost_own, never_sent
 from services.shared.registry.durability import (
@@ -39,7 +41,7 @@ from services.shared.registry.durability import (
     why_not_in_force,
 )
 from services.shared.registry.policy import value_text
-from services.shared.replication.readiness import FailedCheck, Grade, any_by_gtid, readiness_of
+from services.shared.replication.readiness import FailedCheck, Grade, Peers, any_by_gtid, readiness_of
 from services.shared.topology.channel import ACCOUNT_ERRORS, TLS_REQUIRED, ReplicationChannel, ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -47,6 +49,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import CommitWait, GroupMemberState, GroupState, WaitCause
+from services.shared.topology.shortfall import Lack
 from services.shared.topology.sources import Ancestry, ancestry_of
 
 _SAY_NO_ANSWER: Final = frozenset(kind for kind in RULE_KINDS if kind.dead or kind.unreachable)
@@ -389,7 +392,8 @@ def broken(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
         number, text, thread = _error(channel)
         if not number:
-            yield from list(_skips_its_own(replica, channel, view)) or _lacks_unlogged(replica, channel, view)
+            checks = (_skips_its_own, _lacks_unlogged, _has_missed)  # The first names the most specific cause.
+            yield from islice((seen for check in checks for seen in check(replica, channel, view)), 1)
             continue
         yield Seen(replica.key, f"its {thread} has stopped with error {number}: {text}", channel=channel.name)
 
@@ -421,6 +425,14 @@ def _lacks_unlogged(replica: Instance, channel: ReplicationChannel, view: Cluste
             "GTIDs); its next connection will be refused"
         )
         yield Seen(replica.key, description, channel=channel.name)
+
+
+def _has_missed(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Iterator[Seen]:
+    for shortfall in replica.shortfalls:
+        if shortfall.lack is Lack.MISSED_TRANSACTIONS:
+            twin = Peers(view.in_order()).why_id_shared(replica)
+            advice = by_hand(NEW_SERVER_ID.format(server=replica.key)) if twin else NO_ADVICE
+            yield Seen(replica.key, shortfall.text + (twin and f", because {twin}"), advice, channel=channel.name)
 
 
 def not_receiving(view: ClusterView) -> Iterator[Seen]:

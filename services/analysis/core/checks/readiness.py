@@ -93,6 +93,11 @@ READINESS_RULES: Final = (
         "unless it is at exactly the new primary's position or is promoted itself",
         _enable_gtids,
     ),
+    _listing(
+        FailedCheck.GTID_MODE,
+        "if it is promoted, replicas with GTID auto-positioning cannot connect to it",
+        lambda subject, problem: Fault(problem, remedy=subject.enable_gtids),
+    ),
     _listing(FailedCheck.PURGED, "it cannot catch up", "rebuild it, unless its relay log has these transactions"),
     _listing(
         Lack.REPLICATION_ACCOUNT,

@@ -16,7 +16,7 @@ from services.shared.replication.readiness import FailedCheck, readiness_of, tex
 from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
 
-_LEFT_OUT = (FailedCheck.STOPPED, FailedCheck.LAGS, FailedCheck.DRIFT, FailedCheck.DELAYED)
+_LEFT_OUT = (FailedCheck.STOPPED, FailedCheck.LAGS, FailedCheck.DRIFT, FailedCheck.DELAYED, FailedCheck.GTID_MODE)
 """Reasons that have a finding of their own, or are intended."""
 
 

@@ -18,7 +18,7 @@ from typing import Final
 
 from services.discovery.core.probes.replica_reports import Rows
 from services.discovery.core.probes.statements import select_dynamic
-from services.shared.mysql.binlog import first_listed_gtid, listed_earlier_gtids
+from services.shared.mysql.binlog import EVENTS_UP_TO_FIRST_GTID, first_listed_gtid, listed_earlier_gtids
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.extra_transactions import applied_position, newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, difference
@@ -68,7 +68,7 @@ def select_log_head(restarted: Instance) -> str:
     start = _find_log_start(restarted)
     if start is None or len(restarted.executed_gtid_set) > _MAX_GTID_SET_LENGTH:
         return ""
-    count = 4 if restarted.flavor is Flavor.MARIADB else 3  # MariaDB: with the GTID of the first transaction.
+    count = EVENTS_UP_TO_FIRST_GTID if restarted.flavor is Flavor.MARIADB else 3
     return f"SHOW BINLOG EVENTS IN {literal(start.file)} LIMIT {count}"
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Final
 
+from services.discovery.core.detectors.missed_transactions import MissedTransactions
 from services.shared.mysql.gtid import GtidFormatError, difference
 from services.shared.topology.channel import REASONABLE_LAG, BinlogPosition
 from services.shared.topology.instance import Instance
@@ -21,12 +22,14 @@ class StallDetector:
     def __init__(self) -> None:
         self._behind_since: dict[InstanceKey, datetime] = {}
         self._stalled: set[InstanceKey] = set()
+        self._missed = MissedTransactions()
 
     def get_shortfalls(self, key: InstanceKey) -> tuple[Shortfall, ...]:
-        return (_STANDSTILL,) if key in self._stalled else ()
+        stall = (_STANDSTILL,) if key in self._stalled else ()
+        return (missed, *stall) if (missed := self._missed.get_shortfall(key)) else stall
 
     def record_reading(self, previous: Instance, replica: Instance, source: Instance | None, now: datetime) -> bool:
-        """Record a new reading of a replica with one source. Return whether a stall has begun or ended.
+        """Record a new reading of a replica with one source. Return whether its shortfalls have changed.
 
         A stall begins when the replica has been behind for `REASONABLE_LAG`, without progress and without a visible
         cause.
@@ -34,21 +37,26 @@ class StallDetector:
         `source` is None if the server does not have exactly one channel, or if its source is unknown. That ends a
         stall.
         """
-        key, was_stalled = replica.key, replica.key in self._stalled
+        key, before = replica.key, self.get_shortfalls(replica.key)
+        self._missed.record_reading(replica, source, now)
         has_advanced = _get_applied_position(previous) != _get_applied_position(replica)
         if source is None or not _is_behind(replica, replica.channels[0].executed_position, source):
-            self.forget(key)
+            self._end_stall(key)
         elif has_advanced:
-            self.forget(key)
+            self._end_stall(key)
             if _is_unexplained(previous, replica, source):  # The applier may have stopped just before this reading.
                 self._behind_since[key] = now
         elif not _is_unexplained(previous, replica, source):
             self._behind_since.pop(key, None)
         elif now - self._behind_since.setdefault(key, source.reading.last_seen_time or now) >= REASONABLE_LAG:
             self._stalled.add(key)
-        return was_stalled != (key in self._stalled)
+        return before != self.get_shortfalls(key)
 
     def forget(self, key: InstanceKey) -> None:
+        self._end_stall(key)
+        self._missed.forget(key)
+
+    def _end_stall(self, key: InstanceKey) -> None:
         self._behind_since.pop(key, None)
         self._stalled.discard(key)
 

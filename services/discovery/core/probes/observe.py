@@ -28,6 +28,7 @@ from services.shared.mysql.replication_status import (
     with_mysql_settings,
     with_status_settings,
 )
+from services.shared.mysql.storage_features import list_storage_features
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.identity import mariadb_server_uuid
 from services.shared.topology.instance import Instance
@@ -137,6 +138,7 @@ def parse_server_settings(variables: Mapping[str, str], events: Rows = ()) -> Se
         preserve_commit_order=parse_switch(get_first("replica_preserve_commit_order", "slave_preserve_commit_order")),
         max_connections=parse_number(get_first("max_connections")),
         offline_mode=parse_switch(get_first("offline_mode")),
+        storage_features=list_storage_features(variables),
         gtid_domain_id=parse_number(get_first("gtid_domain_id")),
         enforce_gtid_consistency=variables.get("enforce_gtid_consistency", ""),
         idle_events=tuple(

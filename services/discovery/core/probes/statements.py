@@ -13,6 +13,7 @@ from typing import Final
 
 from services.discovery.core.model import ProbeDepth
 from services.discovery.core.probes.observe import SELECT_WSREP
+from services.shared.mysql.binlog import EVENTS_UP_TO_FIRST_GTID
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.process import select_process
 from services.shared.mysql.replication_status import (
@@ -22,6 +23,7 @@ from services.shared.mysql.replication_status import (
     select_filters,
     select_heartbeats,
 )
+from services.shared.mysql.storage_features import FEATURE_VARIABLES
 from services.shared.topology.channel import NO_CONFLICT_ERRORS
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import ReadingGap
@@ -30,8 +32,8 @@ MANDATORY_STATEMENTS: Final = frozenset({"dynamic", "replication", "static"})
 """The names of the statements that must succeed. If any other statement fails, the probe is only incomplete."""
 
 SELECT_SEMI_SYNC_VARIABLES: Final = "SHOW GLOBAL VARIABLES LIKE 'rpl_semi_sync_%'"
-SELECT_OLDEST_EVENTS: Final = "SHOW BINLOG EVENTS LIMIT 4"
-"""MariaDB: the three events at the head of the oldest binary log, and the GTID of its first transaction."""
+SELECT_OLDEST_EVENTS: Final = f"SHOW BINLOG EVENTS LIMIT {EVENTS_UP_TO_FIRST_GTID}"
+"""MariaDB: the head of the oldest binary log, and the GTID of its first transaction."""
 SELECT_STATUS: Final = (
     "SHOW GLOBAL STATUS WHERE Variable_name LIKE 'Rpl_semi_sync_%'"
     " OR Variable_name IN ('Uptime', 'Threads_connected', 'Binlog_snapshot_file', 'Binlog_snapshot_position')"
@@ -56,6 +58,7 @@ _SETTINGS: Final = (
     "expire_logs_days",
     "binlog_encryption",
     "encrypt_binlog",
+    *FEATURE_VARIABLES,
     "binlog_transaction_compression",
     "log_bin_compress",
     "report_host",

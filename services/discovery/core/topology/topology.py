@@ -60,7 +60,7 @@ from services.shared.topology.reading import Reading, ReadingGap, Suspicion
 from services.shared.topology.reading_update import with_age, with_reading_of
 from services.shared.topology.role import Role
 from services.shared.topology.server import GreyState
-from services.shared.topology.shortfall import Lack, Shortfall
+from services.shared.topology.shortfall import OF_APPLIER, Shortfall
 from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
 
@@ -326,7 +326,7 @@ class Topology:
 
     def _get_mismatches(self, stored: Instance) -> tuple[Shortfall, ...]:
         """Return a server's last known mismatches with its primary in accounts, settings and schema."""
-        reported = tuple(shortfall for shortfall in stored.shortfalls if shortfall.lack is not Lack.STANDSTILL)
+        reported = tuple(shortfall for shortfall in stored.shortfalls if shortfall.lack not in OF_APPLIER)
         return self._shortfalls.get(stored.key, reported)
 
     def record_dns_result(self, host: str, result: LookupResult, now: datetime) -> Delta:

@@ -27,6 +27,7 @@ from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.commit_times import why_cannot_match
 from services.recovery.core.servers.positions import build_salvage_statements, find_channel
+from services.recovery.core.servers.replicate_from import find_id_twin
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -41,7 +42,7 @@ from services.shared.advice.advice import (
     back_up,
     by_hand,
 )
-from services.shared.advice.replication import NEW_UUID, stopped_thread_remedy
+from services.shared.advice.replication import NEW_SERVER_ID, NEW_UUID, stopped_thread_remedy
 from services.shared.registry.policy import Durability
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -209,7 +210,7 @@ def _list_preparations(
         if plan.kind is RecoveryKind.REBUILD and _lacks_hook(inputs, server):
             if (obstacle := why_no_agent_copy(server, primary, inputs.situation(server.key))) is None:
                 return None
-            steps += [ByHand(f"let the agents copy the data: {obstacle}")] if obstacle and not _is_down(server) else []
+            steps += [ByHand(f"make a copy possible: {obstacle}")] if obstacle and not _is_down(server) else []
         is_serving = inputs.cluster.is_serving(primary)
         is_transient = not (is_serving or _is_in_use(server, plan))
         if not (steps or is_explained or is_transient):
@@ -236,6 +237,9 @@ def _advise_manual_alternative(inputs: DecisionInput, server: Instance, primary:
         return NO_ADVICE
     if server.shares_uuid and server.server_uuid == primary.server_uuid:
         return by_hand(NEW_UUID.format(server=key))
+    if plan.refusal is PlanRefusal.NOWHERE_TO_RELOCATE and find_id_twin(inputs.cluster.snapshot, server, primary.key):
+        request = advised.rejoin if plan.kind is RecoveryKind.REJOIN else advised.rebuild
+        return by_hand(NEW_SERVER_ID.format(server=key)).then(request(key))
     if plan.refusal is PlanRefusal.NOWHERE_TO_RELOCATE:
         return by_hand(f"give {key} the version and the settings that a replica of {primary.key} needs")
     if plan.kind is RecoveryKind.REJOIN:

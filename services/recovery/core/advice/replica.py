@@ -12,13 +12,21 @@ from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.servers.replicate_from import find_id_twin
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
+    StopClients,
     WaitUntil,
     by_hand,
 )
-from services.shared.advice.replication import MISSING_DATA, NEW_UUID, has_storage_error, stopped_thread_remedy
+from services.shared.advice.replication import (
+    MISSING_DATA,
+    NEW_SERVER_ID,
+    NEW_UUID,
+    has_storage_error,
+    stopped_thread_remedy,
+)
 from services.shared.mysql.extra_transactions import Same, compare, why_cannot_catch_up
 from services.shared.replication.upstreams import is_stopped_by_hand
 from services.shared.topology.channel import (
@@ -34,6 +42,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED
 from services.shared.topology.server import Flavor
+from services.shared.topology.shortfall import Lack
 
 _RESTARTED: Final = Advice.of(WaitUntil("the status shows that it replicates again"))
 """The advice for a stopped thread that runs in a reading which analysis has not seen yet."""
@@ -61,9 +70,14 @@ def advise_stopped_channel(problem: Problem, replica: Instance, inputs: Decision
     source = inputs.cluster.snapshot.at(channel.source)
     if channel.replicating:  # It lacks transactions that it skips, or that its source cannot send.
         is_broken = problem.kind is FindingKind.REPLICA_BROKEN
-        return rejoin.advise_rejoin_or_rebuild(inputs, replica.key) if is_broken else _RESTARTED
+        return _advise_missing_transactions(problem, replica, inputs) if is_broken else _RESTARTED
+    if problem.kind is FindingKind.REPLICA_NOT_APPLYING and inputs.cluster.role_of(replica.key) in REPLACED:
+        return _advise_unfinished_rejoin(replica, inputs)
     if reason := why_not_start(channel, replica, inputs):
         return by_hand(f"do not start replication: {reason}")
+    if find_id_twin(inputs.cluster.snapshot, replica, channel.source):
+        start_request = advised.start_replication(replica.key, dry_runs.get_channel_argument(channel.name, replica))
+        return by_hand(NEW_SERVER_ID.format(server=replica.key)).then(start_request)
     if source is not None and source.shares_uuid and source.server_uuid == replica.server_uuid:
         return by_hand(NEW_UUID.format(server=replica.key))
     if source is not None and _is_useless_source(source, replica, channel, inputs):
@@ -91,6 +105,22 @@ def advise_stopped_channel(problem: Problem, replica: Instance, inputs: Decision
         )
         return remedy.then(advised.verify(replica.key)) | rebuild
     return remedy | _advise_skip_or_rebuild(channel, replica, inputs)
+
+
+def _advise_missing_transactions(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:
+    if not any(shortfall.lack is Lack.MISSED_TRANSACTIONS for shortfall in replica.shortfalls):
+        return rejoin.advise_rejoin_or_rebuild(inputs, replica.key)
+    # A new connection would fetch them, but apply them after later changes of the same rows.
+    return rejoin.advise_rebuild(inputs, replica.key).after(*problem.manual.steps)
+
+
+def _advise_unfinished_rejoin(server: Instance, inputs: DecisionInput) -> Advice:
+    """Advise on a former primary that only receives. A start of its applier would end the lock that binds clients."""
+    attachment = rejoin.advise_rejoin_or_rebuild(inputs, server.key)
+    is_locked = server.flavor is Flavor.MARIADB and server.tx_read_only
+    if is_locked and attachment.steps[-1:] == (advised.rejoin(server.key),):
+        return Advice.of(StopClients(server.key), advised.rejoin(server.key))
+    return attachment
 
 
 def _advise_new_relay_log(channel: ReplicationChannel, replica: Instance, inputs: DecisionInput) -> Advice:

@@ -53,7 +53,13 @@ from services.recovery.core.servers.positions import (
     subtract_if_known,
     union,
 )
-from services.recovery.core.servers.replicate_from import list_unread_settings, why_not_replicate_from, why_out_of_order
+from services.recovery.core.servers.replicate_from import (
+    list_unread_settings,
+    refuses_auto_position,
+    why_not_replicate_from,
+    why_out_of_order,
+    why_would_discard,
+)
 from services.recovery.core.steps.change import change_step, start_step, stop_step
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.registry.policy import Policy
@@ -229,7 +235,10 @@ def check_new_source(cluster: Cluster, replica: Instance, target: Instance) -> N
             f"{target.key} replicates from {replica.key}: this would create a replication loop",
         )
     _check_group(replica, target)
+    if refuses_auto_position(target, replica):
+        check_gtid_mode(target)  # It has a code of its own.
     check_can_replicate_from(replica, target, cluster.policy)
+    check_server_id(cluster.snapshot, replica, target.key)
     if reason := why_out_of_order(replica, target, cluster.snapshot, cluster.inherited):
         raise Refused(ChangeRefusal.CANNOT_REPLICATE_FROM, reason)
 
@@ -240,6 +249,11 @@ def check_can_replicate_from(replica: Instance, target: Instance, policy: Policy
         raise Refused(
             ChangeRefusal.CANNOT_REPLICATE_FROM, f"{replica.key} cannot replicate from {target.key}: {refusal}"
         )
+
+
+def check_server_id(snapshot: TopologySnapshot, replica: Instance, source: InstanceKey) -> None:
+    if reason := why_would_discard(snapshot, replica, source):
+        raise Refused(ChangeRefusal.CANNOT_REPLICATE_FROM, reason)
 
 
 def _check_group(replica: Instance, target: Instance) -> None:

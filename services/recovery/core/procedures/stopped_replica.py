@@ -14,7 +14,7 @@ from services.recovery.core.procedures.reconnect import restart_io_threads
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Procedure, Run
 from services.recovery.core.servers.record import TRANSIENT_CAUSES, MemberRecord
-from services.recovery.core.servers.replicate_from import needs_address
+from services.recovery.core.servers.replicate_from import needs_address, why_would_discard
 from services.recovery.core.steps.change import change_step
 from services.recovery.core.steps.reconnect import reconnect_step
 from services.shared.topology.instance import Instance
@@ -57,6 +57,8 @@ def plan_stopped_replica(situation: Situation) -> Plan:
         reason = f"the replication of {replica.key} was stopped by an operator, or by an error that does not pass"
         return refuse_plan(situation, (), PlanRefusal.VETO, reason)
     (channel,) = replica.channels
+    if reason := why_would_discard(situation.snapshot, replica, channel.source):
+        return refuse_plan(situation, (), PlanRefusal.VETO, reason)
     start = StartReplica(channel=get_channel_name(replica, channel))
     step = change_step(replica, "start replication", start, reversible=False)
     return situation.plan(channel.source, [step], NO_PROMOTION)

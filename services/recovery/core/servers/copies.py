@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from services.shared.mysql.storage_features import list_storage_features
 from services.shared.runtime.config.values import size_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -21,14 +22,6 @@ STORAGE_FORMAT_VARIABLES: Final = (
     "lower_case_table_names",
 )
 """These variables must be equal on both servers, or the recipient cannot use the donor's files."""
-_UNSUPPORTED_FEATURES: Final = {
-    "file_key_management_": "encryption",
-    "aws_key_management_": "encryption",
-    "hashicorp_key_management_": "encryption",
-    "rocksdb_": "MyRocks",
-    "binlog_storage_engine": "a binary log inside InnoDB",
-}
-"""The features that rule out a copy by agents, by the prefix of their variables."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +46,8 @@ def why_host_cannot_copy(server: Instance, host: CopyHost | None) -> str:
     """Return why a server can be neither the donor nor the recipient of a copy by agents, or "" if it can."""
     if host is None:
         return f"{server.key} has no agent that allows copies; join its agent with --allow-copy"
+    if reason := _why_unsupported(server.settings.storage_features if server.settings else ()):
+        return reason
     if host.obstacle:
         return f"on {server.key.host}, {host.obstacle}"
     if _get_series(host.tool_version) != _get_series(server.version):
@@ -60,6 +55,10 @@ def why_host_cannot_copy(server: Instance, host: CopyHost | None) -> str:
             f"{server.key.host} has mariadb-backup {host.tool_version}; install that of {_get_series(server.version)}"
         )
     return ""
+
+
+def _why_unsupported(features: Sequence[str]) -> str:
+    return f"agents cannot copy a server with {features[0]}: configure a `rebuild` hook" if features else ""
 
 
 def why_agents_cannot_copy(server: Instance, donor: Instance, hosts: CopyHosts) -> str:
@@ -81,12 +80,8 @@ def why_agents_cannot_copy(server: Instance, donor: Instance, hosts: CopyHosts) 
 
 def why_files_unusable(server_variables: Mapping[str, str], donor_variables: Mapping[str, str]) -> str:
     """Return why a server might not start with the donor's files, or "" if it would start."""
-    set_names = [
-        name for variables in (server_variables, donor_variables) for name, value in variables.items() if value
-    ]
-    for prefix, feature in _UNSUPPORTED_FEATURES.items():
-        if any(name.startswith(prefix) for name in set_names):
-            return f"agents cannot copy a server with {feature}: use a `rebuild` hook, and the policy --rebuild-by-hook"
+    if reason := _why_unsupported((*list_storage_features(server_variables), *list_storage_features(donor_variables))):
+        return reason
     option_lines = [
         f"{name} = {donor_variables.get(name)}"
         for name in STORAGE_FORMAT_VARIABLES

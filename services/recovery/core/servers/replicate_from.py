@@ -15,14 +15,17 @@ from typing import Final
 
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.servers.positions import find_channel, get_purged, has_applied_relay_log, subtract_if_known
+from services.shared.advice.replication import NEW_SERVER_ID
 from services.shared.mysql.extra_transactions import would_skip, written_past
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
+from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.sources import ancestry_of
 
 FORMAT_ORDER: Final = {"STATEMENT": 0, "MIXED": 1, "ROW": 2}
 """The order of binary log formats. A replica with a binary log cannot replicate from a source with a later format."""
@@ -72,6 +75,11 @@ def with_tls_if_offered(template: ReplicationChannel, members: Iterable[Instance
     return replace(template, tls=True, settings=template.settings and replace(template.settings, tls_profile=None))
 
 
+def refuses_auto_position(source: Instance, replica: Instance) -> bool:
+    """Return whether a replica needs `gtid_mode = ON` on a source that lacks it. `ON_PERMISSIVE` is not enough."""
+    return source.allows_anonymous and any(channel.gtid_positioning for channel in replica.channels)
+
+
 def _list_refusals(replica: Instance, source: Instance, policy: Policy, promoted: bool) -> Iterator[str]:
     if replica.key == source.key:
         yield "it is the same instance"
@@ -90,6 +98,8 @@ def _list_refusals(replica: Instance, source: Instance, policy: Policy, promoted
         yield f"{source.key} has replication filters, and it has none"
     if replica.server_id and replica.server_id == source.server_id:
         yield f"it has the same server ID {replica.server_id} as {source.key}"
+    if refuses_auto_position(source, replica):
+        yield f"it uses GTID auto-positioning, but the gtid_mode of {source.key} is {source.gtid_mode}, not ON"
     # MariaDB has no server UUID; primacy derives one from the server ID and the endpoint.
     if replica.flavor is not Flavor.MARIADB and replica.server_uuid and replica.server_uuid == source.server_uuid:
         yield f"it has the same server UUID as {source.key}"
@@ -111,6 +121,29 @@ def why_not_replicate_from(
         promoted: True if the source is about to be promoted, after which it logs all its changes.
     """
     return next(_list_refusals(replica, source, policy, promoted), "")
+
+
+def find_id_twin(snapshot: TopologySnapshot, replica: Instance, source: InstanceKey) -> InstanceKey | None:
+    """Return a server with the ID of a replica, whose transactions would reach the replica through `source`.
+
+    A replica discards each event with its own server ID, and only an equal ID of its direct source is an error. The
+    primary counts even if `source` does not replicate from it now: a former primary will, after its rejoin.
+    """
+    direct = snapshot.at(source)
+    above = () if direct is None else (direct, *ancestry_of(direct, snapshot.at).servers)
+    primaries = (member for member in snapshot.members(replica.cluster_id) if member.role is Role.PRIMARY)
+    for server in (*above, *primaries):
+        if server.key != replica.key and 0 != replica.server_id == server.server_id:
+            return server.key
+    return None
+
+
+def why_would_discard(snapshot: TopologySnapshot, replica: Instance, source: InstanceKey) -> str:
+    """Return why a replica would discard transactions that come through `source`, with the remedy; else ""."""
+    if (twin := find_id_twin(snapshot, replica, source)) is None:
+        return ""
+    remedy = NEW_SERVER_ID.format(server=replica.key)
+    return f"{replica.key} would discard the transactions of {twin}, which has the same server ID: {remedy}"
 
 
 def would_be_refused(replica_gtids: GtidSet, source: Instance, source_gtids: GtidSet) -> bool:

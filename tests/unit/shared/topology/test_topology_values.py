@@ -367,6 +367,7 @@ FULL = Instance(
         (IdleEvent("app", "purge", "root@localhost", by_replication=True),),
         ("read_only=ON",),
         gtid_domain_id=7,
+        storage_features=("encryption",),
     ),
     upstreams=(ReplicationChannel(InstanceKey("legacy", 3306), name="import"),),
     connection_count=0,

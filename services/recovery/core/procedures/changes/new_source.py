@@ -38,6 +38,7 @@ from services.recovery.core.procedures.repoint import (
     check_move_by_gtid,
     check_new_source,
     check_relay_log,
+    check_server_id,
     plan_move_by_commit_times,
     plan_move_by_gtid,
     plan_move_by_position,
@@ -367,6 +368,7 @@ def plan_reattach(context: ChangeContext) -> ChangePlan:
     if not channel.source.host.startswith(DETACHED):
         raise Refused(ChangeRefusal.NOT_DETACHED, f"{replica.key} is not detached: its source is {channel.source}")
     source = InstanceKey(channel.source.host.removeprefix(DETACHED), channel.source.port)
+    check_server_id(context.snapshot, replica, source)
     change = _rename_source(replica, channel, source)
     return context.plan((change_source_step(replica, channel, change, f"replicate from {source} again"),))
 

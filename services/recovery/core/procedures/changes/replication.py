@@ -28,6 +28,7 @@ from services.recovery.core.procedures.repoint import (
     check_channel_settings,
     check_gtid_mode,
     check_move_by_gtid,
+    check_server_id,
 )
 from services.recovery.core.procedures.upstream import renew_password_operations
 from services.recovery.core.safety.durability import is_acknowledging
@@ -63,6 +64,7 @@ def _start_channel_step(context: ChangeContext, replica: Instance, channel: Repl
     The failover of that source may need this replica. It would cancel the wait, and the rollback would stop the replica
     again.
     """
+    check_server_id(context.snapshot, replica, channel.source)
     source = context.cluster.snapshot.at(channel.source)
     if source is None or not source.reading.has_failed or ThreadState.OFF not in (channel.io_state, channel.sql_state):
         return start_step(replica, channel, context.request.timeout)

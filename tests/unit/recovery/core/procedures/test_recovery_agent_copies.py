@@ -19,18 +19,22 @@ from services.recovery.core.servers.copies import (
 )
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
-from services.shared.topology.server import Flavor, MariadbGtidState
+from services.shared.topology.server import Flavor, MariadbGtidState, ServerSettings
 from tests.support.recovery.topologies import NOW, READ, P, cluster_of, key, primary, replica, snapshot
 
 READY = CopyHost(tool_version="10.11.9", data_bytes=10 << 30, free_bytes=20 << 30)
 HOOK = "rebuild/restore"
 
 
-def planned(hook: str = "", version: str = "10.11.6", by_hook: bool = False, **hosts: CopyHost | None) -> Plan:
+def planned(
+    hook: str = "", version: str = "10.11.6", by_hook: bool = False, feature: str = "", **hosts: CopyHost | None
+) -> Plan:
     facts: dict[str, Any] = {"flavor": Flavor.MARIADB, "version": "10.11.6-MariaDB", "executed_gtid_set": "0-1-100"}
     settings = ChannelSettings(filters=ReplicationFilters())
     donor = replica("a", io_state=ThreadState.ON, received_gtid_set="0-1-100", settings=settings, **facts)
-    servers = snapshot(primary(reading=READ, **facts), donor, replica("b", channels=(), **facts | {"version": version}))
+    recipient = replica("b", channels=(), **facts | {"version": version})
+    recipient = replace(recipient, settings=ServerSettings(storage_features=(feature,))) if feature else recipient
+    servers = snapshot(primary(reading=READ, **facts), donor, recipient)
     cluster = replace(cluster_of(), snapshot=servers, policy=Policy(rebuild_by_hook=by_hook))
     by_key = {key(name): hosts.get(name, READY) for name in "pab"}
     return plan_rebuild(Situation(cluster, key("b"), NOW, target=P, rebuild_hook=hook, copy_hosts=by_key.get))
@@ -42,6 +46,7 @@ def planned(hook: str = "", version: str = "10.11.6", by_hook: bool = False, **h
         pytest.param({}, "a", BY_AGENTS, id="agents precede the hook"),
         pytest.param({"a": None}, "p", BY_AGENTS, id="replica without such an agent"),
         pytest.param({"b": CopyHost("no mbstream")}, "a", HOOK, id="obstacle"),
+        pytest.param({"feature": "encryption"}, "a", HOOK, id="encryption"),
         pytest.param({"by_hook": True}, "a", HOOK, id="policy"),
     ],
 )
@@ -54,6 +59,7 @@ def test_donor_and_means(given: dict[str, Any], donor: str, means: str) -> None:
     ("given", "reason"),
     [
         ({"a": None, "b": None, "p": None}, "hook or agents that allow copies"),
+        ({"feature": "MyRocks"}, "agents cannot copy a server with MyRocks: configure a `rebuild` hook"),
         ({"b": None}, "b:3306 has no agent that allows copies"),
         ({"a": None, "p": CopyHost("no mbstream")}, "on p, no mbstream"),
         ({"b": replace(READY, free_bytes=10 << 30)}, "needs 11.0 GiB"),

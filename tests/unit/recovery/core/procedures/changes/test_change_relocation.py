@@ -19,6 +19,7 @@ from services.recovery.core.procedures.changes.context import ChangeContext, gro
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMember, GroupMemberRole, GroupState
 from tests.support.recovery.topologies import (
     READ,
@@ -330,3 +331,20 @@ def test_one_of_several_channels_is_moved_alone() -> None:
     plan = planned(ALIVE, two, running("b"), channel="x")
     assert plan.steps[0].get_operations(ExpectSource)[0].channel == "x"
     assert all("FOR CHANNEL 'x'" in statement for statement in plan.steps[0].statements)
+
+
+@pytest.mark.parametrize(
+    ("kind", "of_channel"),
+    [
+        (ChangeKind.RELOCATE, {"source": key("c")}),
+        (ChangeKind.REATTACH, {"source": InstanceKey("//b", 3306), "io_state": ThreadState.OFF}),
+        (ChangeKind.START_REPLICATION, {"source": key("b"), "io_state": ThreadState.OFF}),
+        (ChangeKind.RESTART_REPLICATION, {"source": key("b")}),
+    ],
+)
+def test_replica_gets_no_source_below_a_server_with_its_id(kind: ChangeKind, of_channel: dict[str, Any]) -> None:
+    others = ALIVE, running("b"), running("c")
+    assert planned(*others, running("a", **of_channel), kind=kind).refusal is None
+    plan = planned(*others, running("a", server_id=ALIVE.server_id, **of_channel), kind=kind)
+    assert plan.refusal is ChangeRefusal.CANNOT_REPLICATE_FROM
+    assert "would discard the transactions of p:3306" in plan.refusal_reason

@@ -1,0 +1,84 @@
+"""Detects MySQL replicas that have read past transactions of their source without applying them. No I/O, no clock.
+
+A replica discards each event with its own server ID, without an error and without lag. Example:
+
+1. db2 and db3 both have the server ID 7. A failover promotes db2, and db3 replicates from it through db1.
+2. A probe finds db2's transactions 1-50 on db1, whose binary log ends at offset 9000.
+3. The applier of db3 has reached offset 9000, but db3 has none of the 50.
+
+MariaDB advances its GTID position over what it discards, so its readings show no such gap.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+
+from services.shared.mysql.gtid import GtidFormatError, abbreviated, difference
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+from services.shared.topology.shortfall import Lack, Shortfall
+
+_INTERVAL: Final = timedelta(seconds=5)
+"""Between two comparisons of GTID sets, which can be long."""
+_MAX_SHOWN: Final = 200
+
+
+class _Comparison(NamedTuple):
+    """The transactions that a replica lacked although it had passed them; empty = none.
+
+    Attributes:
+        shortfall: None until a second comparison confirms them. A probe reads the GTIDs before the position, so a
+            busy replica seems to lack what it has applied in between.
+    """
+
+    time: datetime
+    missed: str = ""
+    shortfall: Shortfall | None = None
+
+
+class MissedTransactions:
+    """Tracks such replicas. One stays marked until it has the transactions, or its source no longer has them."""
+
+    def __init__(self) -> None:
+        self._last: dict[InstanceKey, _Comparison] = {}
+
+    def get_shortfall(self, key: InstanceKey) -> Shortfall | None:
+        return last.shortfall if (last := self._last.get(key)) else None
+
+    def record_reading(self, replica: Instance, source: Instance | None, now: datetime) -> None:
+        """Record a new reading of a server; `source` is None unless it has exactly one, which is known."""
+        last = self._last.get(replica.key)
+        if source is None or not (replica.flavor is source.flavor is Flavor.MYSQL):
+            self.forget(replica.key)
+        elif last is None or now - last.time >= _INTERVAL:
+            try:
+                if last is not None and last.missed:
+                    self._last[replica.key] = _confirm(last, replica, source, now)
+                elif _has_passed(replica, source):
+                    missed = difference(Flavor.MYSQL, source.executed_gtid_set, replica.executed_gtid_set)
+                    self._last[replica.key] = _Comparison(now, missed)
+            except GtidFormatError:
+                self.forget(replica.key)
+
+    def forget(self, key: InstanceKey) -> None:
+        self._last.pop(key, None)
+
+
+def _confirm(last: _Comparison, replica: Instance, source: Instance, now: datetime) -> _Comparison:
+    gone = difference(Flavor.MYSQL, last.missed, source.executed_gtid_set)
+    if not (missed := difference(Flavor.MYSQL, last.missed, replica.executed_gtid_set, gone)):
+        return _Comparison(now)
+    text = f"it has read past transactions of its source without applying them ({abbreviated(missed, _MAX_SHOWN)})"
+    return _Comparison(now, missed, Shortfall(Lack.MISSED_TRANSACTIONS, text))
+
+
+def _has_passed(replica: Instance, source: Instance) -> bool:
+    """Return whether a replica's applier is beyond all transactions in the last reading of its source."""
+    (channel,) = replica.channels
+    applied, end = channel.executed_position, source.binlog_position
+    if not (channel.replicating and channel.gtid_positioning and channel.source_uuid == source.server_uuid):
+        return False
+    is_current = source.binlog_position_time == source.gtid_read_time  # Only some probes read the position.
+    return bool(is_current and applied and end and applied.file == end.file and not end.follows(applied))

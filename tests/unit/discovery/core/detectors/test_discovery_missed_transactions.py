@@ -1,0 +1,76 @@
+"""A replica is marked only for transactions that its applier has passed, and that it still lacks later."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from services.discovery.core.detectors.missed_transactions import MissedTransactions
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+
+NOW, UUID, END = datetime(2026, 1, 1, tzinfo=UTC), "aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa", BinlogPosition("b.2", 900)
+SOURCE = Instance(
+    InstanceKey("p", 3306),
+    server_uuid=UUID,
+    flavor=Flavor.MYSQL,
+    executed_gtid_set=f"{UUID}:1-9",
+    binlog_position=END,
+    binlog_position_time=NOW,
+    gtid_read_time=NOW,
+)
+CHANNEL = ReplicationChannel(
+    SOURCE.key,
+    source_uuid=UUID,
+    io_state=ThreadState.ON,
+    sql_state=ThreadState.ON,
+    gtid_positioning=True,
+    executed_position=END,
+)
+
+
+def replica(numbers: str, **of_channel) -> Instance:
+    channels = (replace(CHANNEL, **of_channel),)
+    return Instance(
+        InstanceKey("r", 3306), flavor=Flavor.MYSQL, executed_gtid_set=f"{UUID}:{numbers}", channels=channels
+    )
+
+
+def marks(*readings: tuple[Instance, Instance]) -> list[bool]:
+    detector, marked = MissedTransactions(), []
+    for minute, (server, source) in enumerate(readings):
+        detector.record_reading(server, source, NOW + timedelta(minutes=minute))
+        marked.append(detector.get_shortfall(server.key) is not None)
+    return marked
+
+
+def test_gap_counts_until_it_is_filled_although_later_transactions_arrive() -> None:
+    assert marks(*((replica(numbers), SOURCE) for numbers in ("1-5", "1-5:7-9", "1-9"))) == [False, True, False]
+
+
+def test_transactions_applied_during_a_probe_are_no_gap() -> None:
+    assert marks((replica("1-5"), SOURCE), (replica("1-9"), SOURCE)) == [False, False]
+
+
+def test_gap_ends_when_the_source_lacks_the_transactions_too() -> None:
+    behind, successor = replica("1-5"), replace(SOURCE, executed_gtid_set=f"{UUID}:1-5")
+    assert marks((behind, SOURCE), (behind, SOURCE), (behind, successor)) == [False, True, False]
+
+
+@pytest.mark.parametrize(
+    ("behind", "source"),
+    [
+        pytest.param(replica("1-5", executed_position=BinlogPosition("b.2", 400)), SOURCE, id="lags"),
+        pytest.param(replica("1-5", executed_position=BinlogPosition("b.7", 4)), SOURCE, id="another-log"),
+        pytest.param(replica("1-5", gtid_positioning=False), SOURCE, id="by-position"),
+        pytest.param(
+            replica("1-5"), replace(SOURCE, binlog_position_time=NOW - timedelta(seconds=3)), id="old-position"
+        ),
+    ],
+)
+def test_replica_that_has_not_passed_the_transactions_is_not_marked(behind: Instance, source: Instance) -> None:
+    assert marks((behind, source), (behind, source)) == [False, False]
