@@ -79,7 +79,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, has_run_for, match_readings, start_time, started_after
 from services.shared.topology.role import Role
-from services.shared.topology.server import FLUSHING_AT_COMMIT, Flavor
+from services.shared.topology.server import Flavor, is_flushing_each_commit
 
 _MAX_TIMEOUT: Final = timedelta(days=365)
 """A cap on the semi-sync timeout: some servers accept values that would overflow a date."""
@@ -588,7 +588,7 @@ def why_crash_may_lose(recovery: Recovery, server: Instance) -> str:
 def flushes_each_commit(server: Instance) -> bool:
     """Return whether a server is known to keep every acknowledged transaction through a crash of its host."""
     settings = server.settings
-    return settings is not None and settings.sync_binlog == 1 and settings.flush_log_at_commit in FLUSHING_AT_COMMIT
+    return settings is not None and is_flushing_each_commit(settings.flush_log_at_commit, settings.sync_binlog)
 
 
 def _has_all_it_acknowledged(replica: Instance, holding: ReplicaTransactions, failed: Instance, now: datetime) -> bool:
