@@ -33,6 +33,7 @@ def test_all_secrets_of_recovery_are_rotated(tmp_path: Path) -> None:
     given = {
         "mysql_replication_user": "repl",
         "mysql_clone_user": "clone",
+        "zookeeper_user": "primacy",
         **dict.fromkeys(names, file),
     }
     inputs = Inputs.read(RecoverySettings.model_validate(given), {"PRIMACY_CONFIG": ""})
@@ -43,6 +44,7 @@ def test_all_secrets_of_recovery_are_rotated(tmp_path: Path) -> None:
         *(account.password for account in (credentials.account, credentials.cloning) if account),
         inputs.access.consul_token(),
         inputs.access.etcd_account.password(),
+        inputs.access.zookeeper_account.password(),
         inputs.proxysql.password(),
     ] == ["json://new"] * len(names)
 
