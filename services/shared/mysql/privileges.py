@@ -123,15 +123,16 @@ def missing_privileges(grants: Sequence[str], tasks: Iterable[Task], dialect: Di
     matches = filter(None, map(_GLOBAL.match, grants))
     names = (name.strip().upper() for match in matches for name in match["privileges"].split(","))
     held = {_SYNONYMS.get(name, name) for name in names}
+    required = required_privileges(tasks, dialect)
     if "ALL PRIVILEGES" in held:
-        return ()
+        held |= set(required) - {_GRANT_OPTION}
     if any(_GLOBAL.match(grant) and f" WITH {_GRANT_OPTION}" in grant for grant in grants):
         held.add(_GRANT_OPTION)
     if "SUPER" in held and dialect.super_covers_parts:
         held |= _PARTS_OF_SUPER
     if may_install_plugins(grants):
         held.add(INSERT_PLUGIN)
-    return tuple(privilege for privilege in required_privileges(tasks, dialect) if privilege not in held)
+    return tuple(privilege for privilege in required if privilege not in held)
 
 
 def may_install_plugins(grants: Sequence[str]) -> bool:

@@ -82,3 +82,16 @@ def test_super_does_not_permit_to_end_an_applier() -> None:
 )
 def test_plugins_need_insert_on_their_table_at_any_level(grant: str, allows: bool) -> None:
     assert may_install_plugins([f"GRANT {grant} {TO}"]) is allows
+
+
+@pytest.mark.parametrize(
+    ("grant", "missing"),
+    [
+        ("GRANT CREATE USER ON *.* TO `primacy`@`10.1.0.1` WITH GRANT OPTION", ()),
+        ("GRANT CREATE USER ON *.* TO `primacy`@`10.1.0.1`", ("GRANT OPTION",)),
+        ("GRANT ALL PRIVILEGES ON *.* TO `primacy`@`%`", ("GRANT OPTION",)),
+        ("GRANT SELECT ON `shop`.* TO `primacy`@`%` WITH GRANT OPTION", ("CREATE USER", "GRANT OPTION")),
+    ],
+)
+def test_admitting_hosts_needs_the_global_grant_option(grant, missing):
+    assert missing_privileges([grant], [Task.ADMIT_HOSTS], Dialect.of_session("8.4.2")) == missing
