@@ -87,7 +87,7 @@ async def _act(narrator: Narrator, fleet: Fleet, nodes: tuple[NodeAddress, ...])
             await _write(writer)
         proof = await prove(fleet, writer, successor)
         await _conclude(narrator, suite, fleet, proof)
-        await _heal(narrator, suite, fleet)
+        await _heal(narrator, suite, fleet, nodes)
         await _switch_back(narrator, fleet, nodes, next(iter(_snapshot(before).clusters)))
 
 
@@ -136,9 +136,10 @@ async def _conclude(narrator: Narrator, suite: Suite, fleet: Fleet, proof: Proof
         raise StoryFailed(proof.failure)
 
 
-async def _heal(narrator: Narrator, suite: Suite, fleet: Fleet) -> None:
+async def _heal(narrator: Narrator, suite: Suite, fleet: Fleet, nodes: tuple[NodeAddress, ...]) -> None:
     """Start the former primary, and show the cluster when it is a replica."""
     narrator.stage("Starting the former primary: it rejoins, or is rebuilt if it has an unacknowledged write")
+    await run_command(nodes, "acknowledge", "--all", "--reason", "demo")  # Else the cooldown lasts another minute.
     supervisor = asyncio.create_task(keep_running(fleet.primary))
     try:
         summary = await healthy(suite, fleet)
