@@ -146,7 +146,7 @@ async def _log_reader(world: World, server: LabInstance) -> AsyncIterator[None]:
         client._execute_command(COMMAND.COM_BINLOG_DUMP, struct.pack("<IHI", 4, 0, 666))  # type: ignore[attr-defined]
 
         async def is_seen() -> bool:
-            await world.command("discover", server.endpoint)
+            await world.command("discover", server.endpoint, "--output", "json")
             return len((await world.suite.node(1).instances())[server.endpoint].log_readers) > 2
 
         await eventually(is_seen, within=90)

@@ -152,6 +152,6 @@ async def test_binary_log_filter_ends_the_promise_to_lose_nothing(flavor: Flavor
             p.kill()
             await eventually(lambda: status_has(suite, "blocked: strict durability forbids"), within=40)
             assert (await run(suite, f"failover {p.endpoint} --accept-loss --reason test")).code == 0
-            failover = await ended_recovery(suite, p)
-            assert (failover.kind, failover.loss.state) == (pb.RECOVERY_KIND_FORCED_FAILOVER, pb.Loss.STATE_UNKNOWN)
+            failover = await newest(suite, pb.RECOVERY_KIND_FORCED_FAILOVER)
+            assert failover.loss.state == pb.Loss.STATE_UNKNOWN
             assert "binlog_ignore_db = private" in failover.loss.doubt
