@@ -13,6 +13,7 @@ import os
 import socket
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
@@ -27,6 +28,8 @@ VIRTUAL_IPS: Final = ("192.168.0.100", "fd00::100")
 
 _ROUTER: Final = "10.0.0.1"
 _IPV6_ROUTER: Final = "fe80::1"
+_ETH_P_ALL: Final = 3
+_SO_RCVBUFFORCE: Final = 33
 _CLONE_NEWNET: Final = 0x40000000
 _CURRENT: Final = "/proc/thread-self/ns/net"
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)  # `os.setns` needs Python 3.12.
@@ -160,6 +163,37 @@ class Network:
         )
         addresses = (f"address add 192.168.0.{number}/24 dev eth1", f"address add fd00::{number}/64 dev eth1 nodad")
         host.configure(*addresses, "link set eth1 up")
+
+    @contextlib.contextmanager
+    def captured(self) -> Iterator[list[bytes]]:
+        """Yield a list that collects every packet between two hosts until the block ends."""
+        packets: list[bytes] = []
+        ended = threading.Event()
+        with self._router.entered():
+            tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(_ETH_P_ALL))
+        tap.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 256 << 20)
+        tap.settimeout(0.1)
+
+        def collect() -> None:
+            while True:
+                try:
+                    packet, (_, _, direction, *_) = tap.recvfrom(1 << 17)
+                except TimeoutError:
+                    if ended.is_set():
+                        return
+                else:
+                    if direction != socket.PACKET_OUTGOING:  # The router sees each packet twice.
+                        packets.append(packet)
+                    tap.settimeout(1e-6 if ended.is_set() else 0.1)
+
+        collector = threading.Thread(target=collect, name="lab-capture")
+        with tap:
+            collector.start()
+            try:
+                yield packets
+            finally:
+                ended.set()
+                collector.join()
 
     @contextlib.contextmanager
     def blocked(self, address: str, port: int) -> Iterator[None]:

@@ -1,0 +1,114 @@
+"""With default settings, no password or row can be read on the network, in a log, or in a backup."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import tarfile
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+import pytest
+
+from lab import Flavor
+from lab.eventually import eventually
+from lab.sites import CLUSTER, Environment, Layout, OptionFile, Server, World
+from lab.sites.deployment import run_directory
+from lab.sites.node import NodeUnavailable
+from lab.sites.server import connect
+
+pytestmark = pytest.mark.timeout(600)
+ROW, DECOY = "planted-row", "planted-decoy"
+
+
+def find_leaks(secrets: Mapping[str, str], places: Iterable[tuple[str, bytes]]) -> set[str]:
+    return {
+        f"{name} in {place}" for place, content in places for name, text in secrets.items() if text.encode() in content
+    }
+
+
+def read_files(files: Iterable[Path]) -> list[tuple[str, bytes]]:
+    contents = [(str(file), file.read_bytes()) for file in files]
+    assert contents
+    return contents
+
+
+async def await_primary(world: World, server: Server) -> None:
+    async def is_primary() -> bool:
+        return await world.primary() is server and await server.variable("read_only") in ("0", "OFF")
+
+    await eventually(is_primary, within=90, retry_on=NodeUnavailable)
+
+
+async def exercise(world: World, backup: Path) -> None:
+    """Run everything that sends a password or a row."""
+    first, second = world.servers
+    await first.sql(f"INSERT INTO app.writes (id, writer) VALUES (1, '{ROW}')")
+    await world.run_agents(world.servers)
+    await world.require(f"switchover {CLUSTER} --to {second}")
+    await second.sql(f"INSERT INTO app.writes (id, writer) VALUES (2, '{ROW}')")
+    await world.require(f"verify {CLUSTER}")
+    await second.kill()
+    await await_primary(world, first)
+    await second.start()
+
+    async def is_rebuilt() -> bool:
+        rebuild = await world.command(f"server rebuild {second} --yes", within_s=180)
+        assert rebuild.code == 0, rebuild
+        return True
+
+    await eventually(is_rebuilt, within=180)
+    await first.sql(f"INSERT INTO app.writes (id, writer) VALUES (3, '{ROW}')")
+
+    async def has_all_rows() -> bool:
+        return await second.rows() == {1, 2, 3}
+
+    await eventually(has_all_rows, within=60)
+    passphrase = backup.with_name("passphrase")
+    passphrase.write_text("correct horse battery staple")
+    done = await world.command_on(world.nodes[0], f"node backup {backup} --passphrase-file {passphrase}")
+    assert done.code == 0, done
+
+    def send_decoy() -> None:
+        with connect(second.host, first.host.address, first.root, 10, tls=False) as session:
+            session.query(f"DO '{DECOY}'")
+
+    await asyncio.to_thread(send_decoy)
+
+
+@pytest.mark.parametrize(
+    "flavor", [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
+)
+async def test_installation_failover_rebuild_and_backup_leak_nothing(flavor: Flavor) -> None:
+    layout = Layout(
+        "leaks",
+        "p@dc1 -> r1@dc2",
+        flavor,
+        option_file=OptionFile.ALL_READ_ONLY,
+        node_sites=("dc1",),
+        agents_copy=flavor is Flavor.MARIADB,
+    )
+    async with contextlib.AsyncExitStack() as cleanup:
+        world = World(layout, Environment(), run_directory(cleanup), cleanup)
+        backup = world.directory / "dc1/backup.tar"
+        with world.network.captured() as packets:
+            await world.install()
+            await exercise(world, backup)
+
+        passwords = {file.name: file.read_text().strip() for file in world.directory.glob("dc1/etc/*password*")}
+        assert len(passwords) >= 2, "`init` generates those of discovery and recovery"
+        passwords["the replication password"] = world.credentials.replication.password
+        logs = read_files(file for file in world.directory.rglob("*.log") if "disk" not in file.parts)
+        binary_logs = read_files(world.directory.glob("*/disk/data/*bin*.[0-9]*"))
+        with tarfile.open(backup) as archive:
+            archived = [
+                (f"backup of {file.name}", archive.extractfile(file).read()) for file in archive if file.isfile()
+            ]
+        traffic = [("traffic", packet) for packet in packets]
+
+        assert find_leaks({"decoy": DECOY}, traffic), "the capture is complete"
+        assert find_leaks({"row": ROW}, binary_logs), "these are the binary logs"
+        leaks = find_leaks(passwords | {"a row": ROW}, [*traffic, *logs, *archived]) | find_leaks(
+            passwords, binary_logs
+        )
+        assert not leaks, sorted(leaks)
