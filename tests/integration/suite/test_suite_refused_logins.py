@@ -84,7 +84,7 @@ async def test_advice_ends_the_second_writer_that_a_reinstalled_former_primary_i
         fleet = await lab.deploy("p -> r1")
         former, successor = fleet
         await fleet.primary.execute(*rebuild_grants(fleet.credentials))
-        async with suite_of(fleet, tmp_path) as suite:
+        async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
             operator = await named_shop(suite, fleet)
 
             async def is_pinned() -> bool:

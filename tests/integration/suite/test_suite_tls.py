@@ -148,7 +148,7 @@ async def test_servers_with_only_old_tls_are_named_once_and_fail_over(tmp_path: 
             await server.start(*write_certificate(server.data))
         await p.execute("SET GLOBAL read_only = OFF")
         await r1.execute("START SLAVE")
-        async with suite_of(fleet, tmp_path) as suite:
+        async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
             operator = await named_shop(suite, fleet)
             with Writer(list(fleet), pause_s=0.02) as writer:
                 await await_status(operator, WITHOUT_TLS, "5.7.28")
