@@ -84,9 +84,12 @@ def account_statements(account: str, password: str, tasks: Sequence[Task]) -> li
 def completing_statements(
     account: str, password: str, tasks: Sequence[Task], dialect: Dialect, grants: Sequence[str] | None
 ) -> list[str]:
-    """Return the statements for what an account lacks on one server; `grants` is None if it does not exist there."""
+    """Return the statements for what an account lacks on one server; `grants` is None if it does not exist there.
+
+    The global privileges come last, so an account that has any of them was completed once.
+    """
     creation = _create_user_statements(account, password) if grants is None else []
-    return [*creation, *grant_statements(missing_privileges(grants or (), tasks, dialect), account)]
+    return [*creation, *reversed(grant_statements(missing_privileges(grants or (), tasks, dialect), account))]
 
 
 def set_password_statements(user: str, password: str, *, retain_current: bool) -> list[str]:

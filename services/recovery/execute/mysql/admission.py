@@ -16,7 +16,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final, NamedTuple, NoReturn
 
-from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.node import RecoveryNode, await_valid_lease
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings
@@ -130,10 +130,10 @@ class HostAdmission:
             with closing(await asyncio.wrap_future(threads.submit(MysqlConnection.connect, primary, settings))) as link:
                 for account, statements in await asyncio.wrap_future(threads.submit(self._plan, link, wanted)):
                     for statement in (_SESSION, *statements):
+                        await await_valid_lease(guard)
                         # MariaDB's `read_only` does not bind this account, so a switchover would not stop it.
                         if self._quiet_primary(cluster_id) != primary:
                             return False
-                        guard.check(0)
                         await asyncio.wrap_future(threads.submit(link.query, statement))
                     log.info("accounts.host_admitted", extra={"cluster": cluster_id, "account": account})
         except LeaseLost:
@@ -146,7 +146,7 @@ class HostAdmission:
         return True
 
     def _plan(self, primary: MysqlConnection, wanted: _Addresses) -> list[tuple[str, list[str]]]:
-        """Return each account (`user@address`) that is missing or has no privileges yet, with its statements."""
+        """Return each account (`user@address`) that is missing or has no global privilege yet, with its statements."""
         dialect, plan = Dialect.of_session(primary.server_version), []
         if missing_privileges(_texts(primary.query("SHOW GRANTS")), [Task.ADMIT_HOSTS], dialect):
             return []  # The operator has created the accounts of this cluster, and keeps them.
@@ -154,16 +154,14 @@ class HostAdmission:
             query = f"SELECT CONVERT(Host USING utf8mb4) FROM mysql.user WHERE {user_condition(login.user)}"  # noqa: S608
             patterns = _texts(primary.query(query))
             for address in sorted(addresses):
-                account = f"{login.user}@{address}"
+                account, grants = f"{login.user}@{address}", None
                 if address in patterns:
                     grants = _texts(primary.query(f"SHOW GRANTS FOR {quoted_account(account)}"))
-                    if not all(grant.startswith("GRANT USAGE ") for grant in grants):
-                        continue
+                    if any(" ON *.* " in grant and not grant.startswith("GRANT USAGE ") for grant in grants):
+                        continue  # What it lacks, the operator has revoked.
                 elif any(admits_host(pattern, [address]) for pattern in patterns):
                     continue
-                if statements := completing_statements(
-                    account, login.password, tasks, dialect, [] if address in patterns else None
-                ):
+                if statements := completing_statements(account, login.password, tasks, dialect, grants):
                     plan.append((account, statements))
         return plan
 
