@@ -265,7 +265,10 @@ class DurabilityKeeper:
         return not any(await asyncio.gather(*checks))
 
     def _may_change(self, situation: Situation) -> bool:
-        return not self._node.policies.why_not_reconciled(situation.primary)
+        # A new group would switch semi-sync on at once. Where this group has done so, commits may wait for a repair.
+        searched = self._state.searched_clusters
+        is_ours = searched is None or situation.cluster_id in searched or situation.cluster.remembered.strict
+        return is_ours and not self._node.policies.why_not_reconciled(situation.primary)
 
     def _start(self, primary: ClusterRecord, schedule: _Schedule, steps: object) -> bool:
         """Have the control loop correct a cluster's semi-synchronous settings; return whether it has begun.

@@ -97,12 +97,14 @@ class NodeState:
     option_files_version: int = 0
     log_usage: dict[InstanceKey, LogUsage] = field(default_factory=dict)
     """The binary logs of the servers that have a low disk or a policy for them."""
-    store_id: str = ""
-    """The UUID of this node's consensus store; empty until the group has recorded it."""
+    store_id: str | None = None
+    """The UUID of this node's consensus store; empty until the group has recorded it, None until that was asked."""
     store_ids: frozenset[str] = frozenset()
     """Those of all members, also of members that were removed since this process started. Any thread may read it."""
     other_groups: dict[str, OtherGroup] = field(default_factory=dict)
     """By cluster ID, the other primacy group that acts on it. Only the leader looks for them."""
+    searched_clusters: set[str] | None = None
+    """The clusters in which this leader has looked for another group; None = this node never looks."""
     starts: dict[InstanceKey, Start] = field(default_factory=dict)
     """By MariaDB server, the last start that this node has observed."""
     problem_times: dict[str, datetime] = field(default_factory=dict)

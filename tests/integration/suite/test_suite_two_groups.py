@@ -16,6 +16,7 @@ from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.execute.mysql.claim_locks import build_claim
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.errors import StatementFailed
+from services.shared.mysql.privileges import Task
 from services.shared.topology.key import InstanceKey
 from tests.integration.suite.test_suite_advice import status_with
 
@@ -34,9 +35,13 @@ async def has_other_group(suite: Suite) -> bool:
 
 @pytest.mark.parametrize("flavor", Flavor)
 async def test_second_group_changes_nothing_and_says_why(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> a b", flavor=flavor)
-    async with suite_of(fleet, tmp_path) as first:
+    """The first group is asynchronous, and the default of the second one would switch semi-sync on."""
+    fleet = await lab.deploy("p -> a b c", flavor=flavor)
+    if flavor is Flavor.MYSQL:
+        await fleet.permit(Task.INSTALL_PLUGINS)
+    async with suite_of(fleet, tmp_path, asynchronous=True) as first:
         await named_shop(first, fleet)
+        await eventually(lambda: claim_holder(fleet.primary), within=30)
         (tmp_path / "second").mkdir()
         async with suite_of(fleet, tmp_path / "second") as second:
             await second.settled(fleet)
@@ -46,6 +51,9 @@ async def test_second_group_changes_nothing_and_says_why(lab: Lab, tmp_path: Pat
             await operator.run("status shop", code=5)
             assert "another primacy group" in await operator.run("switchover shop --to {a}", code=1)
             assert not await has_other_group(first)
+            for server in fleet:
+                semi_sync = await server.query("SHOW GLOBAL VARIABLES LIKE 'rpl_semi_sync_%_enabled'")
+                assert "ON" not in [row["Value"] for row in semi_sync]
 
             fleet.primary.kill()
             await assert_failed_over(first, fleet, fleet.primary)
@@ -55,11 +63,11 @@ async def test_second_group_changes_nothing_and_says_why(lab: Lab, tmp_path: Pat
 @pytest.mark.mariadb
 async def test_waiting_group_takes_over_from_one_whose_sessions_are_left_over(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path) as first:
+    async with suite_of(fleet, tmp_path, asynchronous=True) as first:
         await named_shop(first, fleet)
         await eventually(lambda: claim_holder(fleet.primary), within=30)
         (tmp_path / "second").mkdir()
-        async with suite_of(fleet, tmp_path / "second") as second:
+        async with suite_of(fleet, tmp_path / "second", asynchronous=True) as second:
             await second.settled(fleet)
             await eventually(lambda: has_other_group(second), within=30, message=second.logs)
 
@@ -77,7 +85,7 @@ async def test_waiting_group_takes_over_from_one_whose_sessions_are_left_over(la
 
 async def test_new_leader_fails_over_beside_the_sessions_of_the_former_one(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b")
-    async with Suite(fleet, tmp_path, seeds=fleet.endpoints) as suite:
+    async with Suite(fleet, tmp_path, seeds=fleet.endpoints, asynchronous=True) as suite:
         await suite.settled(fleet)
         for replica in fleet.replicas:
             await eventually(lambda replica=replica: claim_holder(replica), within=30)

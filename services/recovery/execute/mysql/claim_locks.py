@@ -32,7 +32,7 @@ def build_claim(store_id: str) -> str:
 def build_foreign_holder(store_ids: Collection[str]) -> str:
     """Return an expression for the session that holds the claim; NULL if it belongs to one of these nodes."""
     own = ", ".join(f"IFNULL(IS_USED_LOCK({_node_lock(store_id)}), 0)" for store_id in sorted(store_ids))
-    return f"IF({HOLDER} IN ({own}), NULL, {HOLDER})"
+    return f"IF({HOLDER} IN ({own}), NULL, {HOLDER})" if own else HOLDER
 
 
 def identify_group(query: Callable[..., list[Sequence[Row]]], holder: int | None) -> str:

@@ -30,6 +30,8 @@ _TURNS_PER_TICK: Final = 8
 _THREADS: Final = 4
 _PERIOD_S: Final = 5.0
 """Between two turns of a cluster; longer if the fleet has more clusters than get a turn in that time."""
+_RETRY_S: Final = 1.0
+"""The same while a cluster has no server to claim, so that a change of its mode takes effect soon."""
 _EXPIRY_PERIODS: Final = 4
 """A server ends a session that was silent for this long, so a node that has lost its power leaves no lasting claim."""
 _WAIT_PERIODS: Final = 6
@@ -131,7 +133,7 @@ class _ClusterClaims:
             self.wait_until_s = time.monotonic() + _WAIT_PERIODS * period_s
             for claim in self.servers.values():
                 claim.release()
-        elif time.monotonic() >= self.wait_until_s:
+        elif store_id and time.monotonic() >= self.wait_until_s:
             for key in sorted(self.servers, key=lambda key: key != primary):
                 if not self.servers[key].take(store_id):
                     self.due_s = 0.0
@@ -147,6 +149,7 @@ class GroupClaims:
         self._connection = replace(connection, program_name="primacy-claim")
         self._notice = notice
         self._clusters: dict[str, _ClusterClaims] = {}
+        self._searched = node.state.searched_clusters = set[str]()
 
     async def run(self) -> NoReturn:
         """Give each cluster its turns until cancelled."""
@@ -169,13 +172,15 @@ class GroupClaims:
     def _pick_due_clusters(self) -> list[tuple[str, _ClusterClaims]]:
         """Return the clusters whose turn begins now, and end the sessions that are no longer needed."""
         state, now_s = self._node.state, time.monotonic()
-        wanted = state.primaries.keys() if state.leadership.local and state.ready and state.store_id else set()
+        leads = state.leadership.local and state.ready_in_part and state.store_id is not None
+        wanted = state.primaries.keys() if leads else set()
         for cluster_id in wanted - self._clusters.keys():
             self._clusters[cluster_id] = _ClusterClaims()
         idle = {cluster_id: claims for cluster_id, claims in self._clusters.items() if not claims.is_running}
         free_turns = _TURNS_PER_TICK - (len(self._clusters) - len(idle))
         for cluster_id in idle.keys() - wanted:
             idle[cluster_id].keep_only(())
+            self._searched.discard(cluster_id)
             if now_s >= idle[cluster_id].wait_until_s:  # If this node leads again before, it goes on waiting.
                 del self._clusters[cluster_id]
                 self._note(cluster_id, None)
@@ -190,6 +195,7 @@ class GroupClaims:
         if record is None or policies.declared_policy(cluster_id).mode is not Mode.ACT:
             claims.keep_only(())
             claims.wait_until_s = 0.0
+            self._searched.discard(cluster_id)
         else:
             allowed = [
                 server
@@ -203,8 +209,12 @@ class GroupClaims:
                     if server.key not in claims.servers:
                         claims.servers[server.key] = _ServerClaim(server, self._connection)
             other = await asyncio.get_running_loop().run_in_executor(
-                threads, claims.renew, record.endpoint, state.store_id, state.store_ids, period_s
+                threads, claims.renew, record.endpoint, state.store_id or "", state.store_ids, period_s
             )
+            if claims.servers:
+                self._searched.add(cluster_id)
+        if not (claims.servers and state.store_id):
+            claims.due_s = min(claims.due_s, time.monotonic() + _RETRY_S)
         if other is not None or time.monotonic() >= claims.wait_until_s:
             self._note(cluster_id, other)
         claims.is_running = False
