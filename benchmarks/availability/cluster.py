@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from benchmarks.availability.environments import DEPLOYMENTS, NETWORKS, Deployment, Network
+from benchmarks.availability.environments import DEPLOYMENTS, NETWORKS, Deployment, Network, hardened_options
 from lab import Flavor
 from lab.dump import find_client
 from lab.sites import (
@@ -28,6 +28,7 @@ from lab.sites import (
     install_world,
 )
 from lab.sites.application import LOCAL_PROXY
+from lab.sites.deployment import run_directory
 from lab.sites.node import Node, NodeUnavailable
 
 CONNECTION_COUNT: Final = 2
@@ -108,8 +109,11 @@ class Setup:
 
     @property
     def has_agents(self) -> bool:
-        """Whether agents rewind and copy the servers. Three MariaDB servers have the rebuild hook instead."""
-        return self.is_pair and self.flavor is Flavor.MARIADB
+        """Whether agents rewind and copy the servers. Other MariaDB servers have the rebuild hook instead.
+
+        Agents cannot read an encrypted binary log.
+        """
+        return self.is_pair and self.flavor is Flavor.MARIADB and not self.deployment.is_hardened
 
     @property
     def policy(self) -> str:
@@ -263,7 +267,12 @@ class Cluster:
 @contextlib.asynccontextmanager
 async def installed(setup: Setup) -> AsyncIterator[World]:
     """Yield a healthy cluster with its policy, and an application that writes."""
-    async with install_world(setup.layout, setup.hosts, applications=False) as sites:
+    async with contextlib.AsyncExitStack() as cleanup:
+        layout = setup.layout
+        if setup.deployment.is_hardened:
+            options = await asyncio.to_thread(hardened_options, setup.flavor, run_directory(cleanup))
+            layout = replace(layout, options=(*layout.options, *options))
+        sites = await cleanup.enter_async_context(install_world(layout, setup.hosts, applications=False))
         try:
             sites.name_server.delay_s = setup.network.dns_delay_s
             if setup.deployment.prepare is not None:

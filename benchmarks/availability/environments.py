@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 
+from lab import Flavor
+from lab.encryption import encryption_options
 from lab.sites import Environment, Naming, World
 from lab.topology import InstanceSpec
 
@@ -58,6 +61,7 @@ class Deployment:
         has_witness: The third node reaches no server.
         fleet_advises: The fleet has the mode `advise`, and only the cluster has `act`.
         excluded_activities: Activities whose commands primacy refuses there by design.
+        is_hardened: The servers also have `hardened_options`.
         prepare: Runs after the installation.
     """
 
@@ -72,7 +76,21 @@ class Deployment:
     has_witness: bool = False
     fleet_advises: bool = False
     excluded_activities: tuple[str, ...] = ()
+    is_hardened: bool = False
     prepare: Callable[[World], Awaitable[None]] | None = None
+
+
+def hardened_options(flavor: Flavor, directory: Path) -> tuple[str, ...]:
+    """Return the server options that security guides ask for; a key file is created in `directory`."""
+    common = (
+        "--require-secure-transport=ON",
+        "--performance-schema=OFF",
+        "--local-infile=OFF",
+        "--default-password-lifetime=3650",  # The lab's accounts are as old as its cache.
+    )
+    if flavor is Flavor.MARIADB:
+        return (*common, *encryption_options(directory))
+    return (*common, "--plugin-load-add=connection_control.so")
 
 
 async def _declare_partner(world: World) -> None:
@@ -116,5 +134,6 @@ DEPLOYMENTS: Final = {
     ),
     "two-sources": Deployment(bystander="reports", prepare=_add_second_source),
     "settings": Deployment(server_options=_USUAL_SETTINGS),
+    "hardened": Deployment(is_hardened=True),
     "advise": Deployment(fleet_advises=True),
 }
