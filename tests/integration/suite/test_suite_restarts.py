@@ -342,12 +342,14 @@ async def test_writes_of_a_former_primary_that_has_started_writable_are_kept(lab
         shop, p = await make_strict(fleet, suite), fleet["p"]
         await crash_with_waiting_commit(suite, fleet)  # That row alone would allow an automatic rebuild.
         await ended_recovery(suite, p)
-        suite.node(1).signal(signal.SIGSTOP)
-        await p.start()
-        with Writer([p], first_id=10**7) as direct_client:
-            await eventually(lambda: direct_client.count > 5, within=10)
-            suite.node(1).signal(signal.SIGCONT)
-            await shop.reports("primacy server rebuild")
+        async with shop.writing():  # The new primary stays ahead in sequence numbers.
+            await shop.until(lambda: shop.writers[0].count > 100)
+            suite.node(1).signal(signal.SIGSTOP)
+            await p.start()
+            with Writer([p], first_id=10**7, pause_s=0.05) as direct_client:
+                await eventually(lambda: direct_client.count > 5, within=10)
+                suite.node(1).signal(signal.SIGCONT)
+                await shop.reports("primacy server rebuild")
 
         assert "clients may have seen committed" in await shop.status()
         assert not await shop.recoveries(pb.RECOVERY_KIND_REBUILD)
