@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from services.recovery.core.model.operations import (
     ExpectSource,
+    InjectEmpty,
     PurgeBinaryLogs,
     SetChannelTimers,
     SetSemiSync,
@@ -28,8 +29,9 @@ def change(work: AnyWork) -> StepResult:
     """Run the operations of a step, or of its rollback, in order."""
     step, before = work.command.step, work.session.read_settings(work.read())
     restarts_wait = all(SetSemiSync(source=is_on) in step.operations for is_on in (False, True))
-    if restarts_wait or step.get_operations(SetChannelTimers):
-        return configure(work)  # It guards released commits and the relay log.
+    commits_may_wait = before.writable and not before.sources and step.get_operations(InjectEmpty)
+    if restarts_wait or commits_may_wait or step.get_operations(SetChannelTimers):
+        return configure(work)  # It guards the lock, released commits and the relay log.
     if step.get_operations(PurgeBinaryLogs):
         return purge(work)
     for wait in step.get_operations(WaitForClients):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
@@ -42,7 +43,19 @@ _TRIAL_TIME: Final = timedelta(milliseconds=500)
 
 
 def configure(work: AnyWork) -> StepResult:
-    """Send the operations of a step without deleting a relay log; return the server as it is afterwards."""
+    """Send the operations of a step without deleting a relay log; return the server as it is afterwards.
+
+    A commit runs in a second session. While it waits for a replica, no kill ends its session. If that session had the
+    lock, it would block the degradation or the fence that ends the wait.
+    """
+    if not any(isinstance(operation, ReleaseCommits | InjectEmpty) for operation in work.command.step.operations):
+        return _send_operations(work)
+    work.session.take(work.guard)
+    with work.companion() as session:
+        return _send_operations(replace(work, session=session))
+
+
+def _send_operations(work: AnyWork) -> StepResult:
     step = work.command.step
     if risk := _risk_to_connection(work):
         raise StepFailed(risk, step.operations)
