@@ -29,7 +29,7 @@ from services.shared.topology.server import (
     SemiSync,
     ServerSettings,
 )
-from services.shared.topology.shortfall import Shortfall
+from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.value import Value
 
 GAP_IN_LOG: Final = "gap"
@@ -246,6 +246,11 @@ class Instance(Value, frozen=True):
             or (self.channels_in_use and not self.replicating)
             or (self.group and self.group.state is not GroupMemberState.ONLINE)
         )
+
+    @property
+    def has_missed_transactions(self) -> bool:
+        """Whether it has read past transactions of its source without applying them."""
+        return any(shortfall.lack is Lack.MISSED_TRANSACTIONS for shortfall in self.shortfalls)
 
     @property
     def fails_writes(self) -> bool:

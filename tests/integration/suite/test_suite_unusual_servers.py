@@ -124,6 +124,34 @@ async def test_replica_that_discards_transactions_is_neither_healthy_nor_routed(
         assert not await has_row(r2, 1)
 
 
+@pytest.mark.mariadb
+async def test_indirect_replica_with_the_id_of_the_primary_is_neither_healthy_nor_routed(
+    lab: Lab, tmp_path: Path
+) -> None:
+    twins = {name: ["--server-id=77"] for name in ("p", "twin")}
+    p, middle, twin = fleet = await lab.deploy("p -> middle(twin)", flavor=Flavor.MARIADB, options_for=twins)
+    await insert(p, 1)
+    async with suite_of(fleet, tmp_path) as suite:
+        await suite.set_policy(durability=Durability.ASYNC)
+        await suite.settled(fleet)
+        operator = Operator(suite, fleet)
+        await operator.run("cluster name set {p} shop")
+        await await_health(suite, f"give {twin.endpoint} its own server_id")
+
+        async def is_only_middle_routed() -> bool:
+            return await gets_reads(suite, middle) and not await gets_reads(suite, twin)
+
+        await eventually(is_only_middle_routed, within=40)
+        assert await is_replicating(twin)
+        assert not await has_row(twin, 1)
+
+        await await_health(suite, "may have skipped a transaction")
+        await twin.execute("SET GLOBAL server_id = 78")
+        await operator.run("preflight {p}", code=None)  # It reads every server.
+        await suite.caught_up()
+        await await_health(suite, "may have skipped a transaction")
+
+
 async def has_read_whole_log(replica: LabInstance, source: LabInstance) -> bool:
     (channel,), (log,) = await replica.query("SHOW REPLICA STATUS"), await source.query("SHOW BINARY LOG STATUS")
     return bool(channel["Read_Source_Log_Pos"] == log["Position"])

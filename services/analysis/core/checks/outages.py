@@ -409,7 +409,8 @@ def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: Cluster
             f"it has lost transactions that it originally wrote ({own}); "
             "replication skips them, because they have its own server_id"
         )
-        yield Seen(replica.key, description, channel=channel.name)
+        if not Peers(view.in_order()).why_id_shared(replica):  # Otherwise its twin wrote them: see `_has_missed`.
+            yield Seen(replica.key, description, channel=channel.name)
 
 
 def _lacks_unlogged(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Iterator[Seen]:

@@ -1,4 +1,4 @@
-"""Detects MySQL replicas that have read past transactions of their source without applying them. No I/O, no clock.
+"""Detects replicas that have read past transactions of their source without applying them. No I/O, no clock.
 
 A replica discards each event with its own server ID, without an error and without lag. Example:
 
@@ -6,7 +6,7 @@ A replica discards each event with its own server ID, without an error and witho
 2. A probe finds db2's transactions 1-50 on db1, whose binary log ends at offset 9000.
 3. The applier of db3 has reached offset 9000, but db3 has none of the 50.
 
-MariaDB advances its GTID position over what it discards, so its readings show no such gap.
+MariaDB advances its GTID position over what it discards. But its GTIDs name the server ID of their writer.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
+from services.shared.mysql.extra_transactions import lost_own, newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, abbreviated, difference
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -50,28 +51,56 @@ class MissedTransactions:
     def record_reading(self, replica: Instance, source: Instance | None, now: datetime) -> None:
         """Record a new reading of a server; `source` is None unless it has exactly one, which is known."""
         last = self._last.get(replica.key)
-        if source is None or not (replica.flavor is source.flavor is Flavor.MYSQL):
+        if source is None or replica.flavor is not source.flavor:
             self.forget(replica.key)
         elif last is None or now - last.time >= _INTERVAL:
+            suspected = last.missed if last else ""
             try:
-                if last is not None and last.missed:
-                    self._last[replica.key] = _confirm(last, replica, source, now)
-                elif _has_passed(replica, source):
-                    missed = difference(Flavor.MYSQL, source.executed_gtid_set, replica.executed_gtid_set)
-                    self._last[replica.key] = _Comparison(now, missed)
+                missed = _find_missed(replica, source, suspected)
             except GtidFormatError:
-                self.forget(replica.key)
+                missed = ""
+            if missed is not None:
+                self._last[replica.key] = _Comparison(now, missed, _describe(missed) if missed and suspected else None)
 
     def forget(self, key: InstanceKey) -> None:
         self._last.pop(key, None)
 
 
-def _confirm(last: _Comparison, replica: Instance, source: Instance, now: datetime) -> _Comparison:
-    gone = difference(Flavor.MYSQL, last.missed, source.executed_gtid_set)
-    if not (missed := difference(Flavor.MYSQL, last.missed, replica.executed_gtid_set, gone)):
-        return _Comparison(now)
+def _find_missed(replica: Instance, source: Instance, suspected: str) -> str | None:
+    """Return what a replica has passed and lacks, on MySQL only out of `suspected`, if any; None = not known now."""
+    if replica.flavor is Flavor.MARIADB:
+        if not replica.read_only:  # Its own writes may reach a co-primary between the two readings.
+            return ""
+        return (_written_by_twin(replica, source) or lost_own(replica, source)) if replica.replicating else None
+    if suspected:
+        gone = difference(Flavor.MYSQL, suspected, source.executed_gtid_set)
+        return difference(Flavor.MYSQL, suspected, replica.executed_gtid_set, gone)
+    if not _has_passed(replica, source):
+        return None
+    return difference(Flavor.MYSQL, source.executed_gtid_set, replica.executed_gtid_set)
+
+
+def _written_by_twin(replica: Instance, source: Instance) -> str:
+    """Return the last GTIDs that a MariaDB source has got from a server with the ID of its replica.
+
+    `lost_own` takes a replica with an empty binary log for a copy, which has the rows of its position.
+    """
+    own, logged = replica.mariadb_gtid_state, source.mariadb_gtid_state
+    if not (
+        own and logged and any(channel.source_server_id == replica.server_id for channel in source.channels_in_use)
+    ):
+        return ""
+    written = newest_by_server(own.binlog_state)
+    return ",".join(
+        f"{domain}-{writer}-{last}"
+        for (domain, writer), last in newest_by_server(logged.binlog_state).items()
+        if writer == replica.server_id and last > written.get((domain, writer), 0)
+    )
+
+
+def _describe(missed: str) -> Shortfall:
     text = f"it has read past transactions of its source without applying them ({abbreviated(missed, _MAX_SHOWN)})"
-    return _Comparison(now, missed, Shortfall(Lack.MISSED_TRANSACTIONS, text))
+    return Shortfall(Lack.MISSED_TRANSACTIONS, text)
 
 
 def _has_passed(replica: Instance, source: Instance) -> bool:

@@ -42,7 +42,6 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED
 from services.shared.topology.server import Flavor
-from services.shared.topology.shortfall import Lack
 
 _RESTARTED: Final = Advice.of(WaitUntil("the status shows that it replicates again"))
 """The advice for a stopped thread that runs in a reading which analysis has not seen yet."""
@@ -108,7 +107,7 @@ def advise_stopped_channel(problem: Problem, replica: Instance, inputs: Decision
 
 
 def _advise_missing_transactions(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:
-    if not any(shortfall.lack is Lack.MISSED_TRANSACTIONS for shortfall in replica.shortfalls):
+    if not replica.has_missed_transactions:
         return rejoin.advise_rejoin_or_rebuild(inputs, replica.key)
     # A new connection would fetch them, but apply them after later changes of the same rows.
     return rejoin.advise_rebuild(inputs, replica.key).after(*problem.manual.steps)

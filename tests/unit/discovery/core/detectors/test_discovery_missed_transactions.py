@@ -11,7 +11,7 @@ from services.discovery.core.detectors.missed_transactions import MissedTransact
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
+from services.shared.topology.server import Flavor, MariadbGtidState
 
 NOW, UUID, END = datetime(2026, 1, 1, tzinfo=UTC), "aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa", BinlogPosition("b.2", 900)
 SOURCE = Instance(
@@ -74,3 +74,19 @@ def test_gap_ends_when_the_source_lacks_the_transactions_too() -> None:
 )
 def test_replica_that_has_not_passed_the_transactions_is_not_marked(behind: Instance, source: Instance) -> None:
     assert marks((behind, source), (behind, source)) == [False, False]
+
+
+@pytest.mark.parametrize(
+    ("id_above_source", "own_log", "is_marked"),
+    [
+        pytest.param(77, "", True, id="twin"),
+        pytest.param(78, "", False, id="copy-of-a-former-primary"),
+        pytest.param(77, "0-77-3", False, id="read-only-co-primary"),
+    ],
+)
+def test_mariadb_replica_misses_what_its_twin_writes(id_above_source: int, own_log: str, is_marked: bool) -> None:
+    facts = {"flavor": Flavor.MARIADB, "executed_gtid_set": "0-77-3", "read_only": True, "log_replica_updates": True}
+    above = ReplicationChannel(InstanceKey("top", 3306), source_server_id=id_above_source)
+    source = replace(SOURCE, **facts, channels=(above,), mariadb_gtid_state=MariadbGtidState("0-77-3", "0-77-3"))
+    server = replace(replica("1"), **facts, server_id=77, mariadb_gtid_state=MariadbGtidState("0-77-3", own_log))
+    assert marks((server, source), (server, source)) == [False, is_marked]
