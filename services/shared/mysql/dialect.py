@@ -108,7 +108,7 @@ class Dialect:
 
     Attributes:
         hides_threads: MySQL runs without the Performance Schema. Its tables of sessions, locks and statements are then
-            empty, without an error. Those of variables and replication still work, but name no threads.
+            empty, without an error. So is that of filters. Those of variables and channels work, but name no threads.
     """
 
     flavor: Flavor
@@ -182,8 +182,8 @@ class Dialect:
 
     @property
     def shows_filters(self) -> bool:
-        """Whether the performance schema has a table of replication filters."""
-        return self._since(8, 0)
+        """Whether the performance schema lists the replication filters. If it is off, that table is empty."""
+        return self._since(8, 0) and not self.hides_threads
 
     @property
     def has_check_constraints(self) -> bool:

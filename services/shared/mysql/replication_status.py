@@ -275,7 +275,7 @@ _REWRITES: Final = re.compile(r"\(([^,]*,[^,]*)\)(?:,|\Z)")
 
 
 def select_filters(dialect: Dialect) -> str:
-    """Return the statement for MySQL's filters: one row per channel and kind, or before 8.0 the channel status."""
+    """Return the statement for MySQL's filters: one row per channel and kind, or else the channel status."""
     return _SELECT_FILTERS if dialect.shows_filters else dialect.show_replication_status
 
 

@@ -18,6 +18,8 @@ from services.recovery.core.model.step import RecoveryState
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.errors import StatementFailed
+from services.shared.topology.channel import ReplicationFilters
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause
 from tests.integration.recovery.test_failover_half_received import CHANGES, has_half, send_slowly
@@ -55,6 +57,13 @@ async def test_sessions_and_locks_are_seen(lab: Lab, option: str) -> None:
         await eventually(lambda: session.wait_cause() is WaitCause.LOCK, within=10)
         backup.query("UNLOCK TABLES")
         await commit
+
+
+async def test_replication_filters_are_seen(lab: Lab) -> None:
+    _, r = await lab.deploy("p -> r", options=[OFF], options_for={"r": ["--replicate-ignore-db=scratch"]})
+    with session_on(r) as session:
+        (channel,) = session.read_settings(session.read_server(Instance(session.key))).channels
+    assert channel.settings.filters == ReplicationFilters(ignore_databases=("scratch",))
 
 
 async def test_empty_process_list_is_an_error(lab: Lab) -> None:
