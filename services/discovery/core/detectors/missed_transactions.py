@@ -22,7 +22,7 @@ from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import Lack, Shortfall
 
 _INTERVAL: Final = timedelta(seconds=5)
-"""Between two comparisons of GTID sets, which can be long."""
+"""Between two comparisons of GTID sets, which can be long. A marked replica is compared at each reading."""
 _MAX_SHOWN: Final = 200
 
 
@@ -53,7 +53,7 @@ class MissedTransactions:
         last = self._last.get(replica.key)
         if source is None or replica.flavor is not source.flavor:
             self.forget(replica.key)
-        elif last is None or now - last.time >= _INTERVAL:
+        elif last is None or last.shortfall or now - last.time >= _INTERVAL:
             suspected = last.missed if last else ""
             try:
                 missed = _find_missed(replica, source, suspected)
