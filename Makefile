@@ -184,7 +184,7 @@ playground: setup default-lab ## Run servers, three nodes, an application and th
 demo: setup default-lab ## Kill a primary and watch the suite promote a replica
 	@$(PYTHON) -m demo
 
-console-picture: setup ## Draw the web console after a failover into docs/console.png
+console-picture: setup default-lab ## Draw the console of the playground after a failover into docs/console.png
 	@$(PYTHON) -m docs.console_picture
 
 demo-picture: setup default-lab ## Draw the demo into docs/demo.svg
