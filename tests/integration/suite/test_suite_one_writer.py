@@ -170,7 +170,8 @@ async def test_strict_primary_that_starts_writable_is_reported_and_reopened_with
         await suite.settled(fleet)
 
         async def has_readiness(reason: str) -> bool:
-            assert (await suite.node(1).health()).clusters[0].conditions[-1].reason == reason
+            ready = (await suite.node(1).health()).clusters[0].conditions[-1]
+            assert reason in [cause.reason for cause in (ready, *ready.further_causes)]
             return True
 
         await eventually(partial(has_readiness, ""), within=30, retry_on=IndexError)

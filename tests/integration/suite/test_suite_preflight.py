@@ -78,7 +78,8 @@ async def test_strict_mariadb_is_healthy_only_with_the_printed_option_file(lab: 
         assert "connect-retry" not in await problems(operator)
 
         of_policy = await operator.run("policy set shop --durability strict --reason test", within_s=90)
-        of_preflight = await operator.run("preflight shop --apply --yes")
+        await expect(suite, health_pb2.VERDICT_WARNING, "may start writable")
+        of_preflight = await operator.run("preflight shop --apply --yes", code=5)
         options = _OPTION.findall(of_preflight.partition("[mysqld]")[2])
         assert _OPTION.findall(of_policy.rpartition("[mysqld]")[2]) == options
         assert dict(options).keys() >= {"rpl_semi_sync_slave_enabled", "binlog_format", "sync_binlog", "read_only"}
