@@ -10,7 +10,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from lab import Account, Flavor
 from lab.eventually import eventually
-from lab.sites import ASYNCHRONOUS, CLUSTER, SQL_ERRORS, Layout, SemiSync, Server, Sites, deploy, subnet
+from lab.sites import ASYNCHRONOUS, CLUSTER, SQL_ERRORS, Layout, OptionFile, SemiSync, Server, Sites, deploy, subnet
 from lab.sites.node import Api, NodeUnavailable
 from tests.faults.campaign import run_rounds
 from tests.faults.claims import Violation
@@ -38,6 +38,28 @@ async def test_claims_hold_through_consecutive_failovers() -> None:
         assert not outcome.failed, outcome.report
         assert not outcome.abandoned, outcome.report
         assert outcome.promotion_count, outcome.report
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+async def test_primary_that_is_cut_off_acknowledges_nothing_by_default(flavor: Flavor) -> None:
+    async with deploy(Layout("default", flavor=flavor, option_file=OptionFile.ALL_READ_ONLY)) as sites:
+        old_primary = sites.servers[0]
+
+        async def is_healthy() -> bool:
+            await sites.nodes[0].api.require_health()
+            return True
+
+        await eventually(is_healthy, within=90, retry_on=NodeUnavailable)
+        with sites.network.cut_off(subnet(old_primary.site)):
+            sites.down.add(sites.nodes[0])
+            await first_failover(sites)
+            failover_time = time.time()
+            await eventually(lambda: len(sites.ledger.since(failover_time)) > 200, within=90)
+            writers = {write.server for write in sites.ledger.since(failover_time)}
+            acknowledged = {write.row for write in sites.ledger.writes}
+            successor = await sites.primary()
+            assert writers == {successor.endpoint}
+            assert not acknowledged - await successor.rows()
 
 
 @pytest.mark.parametrize("flavor", [Flavor.MARIADB])

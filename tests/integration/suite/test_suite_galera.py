@@ -50,7 +50,7 @@ async def test_replica_of_a_dead_member_follows_a_living_one(lab: Lab, tmp_path:
     galera = await form_galera(a, b, c)
     await a.execute("INSERT INTO app.writes (id) VALUES (1)")
     await eventually(lambda: has(r, 1), within=20)
-    async with Suite(fleet, tmp_path, nodes=1, seeds=[each.endpoint for each in fleet], asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, seeds=[each.endpoint for each in fleet]) as suite:
         node = suite.node(1)
         before = await eventually(
             lambda: one_cluster(node, 4), within=40, retry_on=(grpc.aio.AioRpcError, ValueError), message=suite.logs
@@ -86,7 +86,7 @@ async def test_replica_of_a_dead_member_follows_a_living_one(lab: Lab, tmp_path:
 async def test_member_that_restarts_without_galera_is_not_reopened(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("a; b", flavor=Flavor.MARIADB)
     await form_galera(*fleet)
-    async with Suite(fleet, tmp_path, nodes=1, seeds=[member.endpoint for member in fleet], asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, seeds=[member.endpoint for member in fleet]) as suite:
         node = suite.node(1)
         await eventually(
             lambda: one_cluster(node, 2), within=40, retry_on=(grpc.aio.AioRpcError, ValueError), message=suite.logs

@@ -62,7 +62,7 @@ async def test_group_elects_by_itself_and_the_replica_of_its_dead_member_follows
     fleet = await lab.deploy("a; b -> r; c")
     a, b, r, c = fleet["a"], fleet["b"], fleet["r"], fleet["c"]
     await form_group(a, b, c)
-    async with Suite(fleet, tmp_path, nodes=1, seeds=[r.endpoint], asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, seeds=[r.endpoint]) as suite:
         node = suite.node(1)
 
         async def seen(primary: LabInstance, *members: LabInstance) -> Cluster:
@@ -114,7 +114,7 @@ async def test_primary_that_restarts_outside_its_group_is_not_reopened(lab: Lab,
     a, b = fleet = await lab.deploy("a; b", version=version)
     await form_group(a, b)
     await a.execute("INSERT INTO app.writes (id) VALUES (1)")
-    async with Suite(fleet, tmp_path, nodes=1, seeds=[a.endpoint, b.endpoint], asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, seeds=[a.endpoint, b.endpoint]) as suite:
         node = suite.node(1)
         await eventually(lambda: directory_names(node, a), within=40, retry_on=grpc.aio.AioRpcError, message=suite.logs)
 
