@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from benchmarks.availability.cluster import ActivityFailed, Cluster
+from benchmarks.availability.cluster import ActivityFailed, Cluster, await_requirement, require_protection
 from lab.sites import CLUSTER, SQL_ERRORS, Server
 from lab.small_disk import other_data
 
@@ -105,7 +105,7 @@ async def filling_disk(cluster: Cluster) -> AsyncIterator[None]:
             await asyncio.sleep(1)
         async with _repeating(lambda: _update_orders(cluster)):
             yield
-    await cluster.sites.require(cluster.setup.policy_command(cluster.setup.policy))
+    await cluster.sites.require(cluster.setup.policy_command)
 
 
 async def change_capture(cluster: Cluster) -> AsyncIterator[None]:
@@ -189,8 +189,10 @@ async def after_switchover(cluster: Cluster) -> AsyncIterator[None]:
 
 
 async def after_policy(cluster: Cluster) -> AsyncIterator[None]:
-    for policy in ("--durability async", cluster.setup.policy):
-        await cluster.command(cluster.setup.policy_command(policy))
+    await cluster.command(f"policy set {CLUSTER} --durability async --reason benchmark")
+    await cluster.command(cluster.setup.policy_command)
+    if cluster.setup.is_strict:  # No command waits for the default durability.
+        await await_requirement(lambda: require_protection(cluster.sites))
     yield
 
 

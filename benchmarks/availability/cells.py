@@ -44,7 +44,7 @@ _Candidate = TypeVar("_Candidate", Cell, Setup)
 SETUPS: Final = tuple(
     setup
     for setup in itertools.starmap(
-        Setup, itertools.product(Flavor, (3, 2), ("strict", "semi-sync"), NETWORKS, DEPLOYMENTS)
+        Setup, itertools.product(Flavor, (3, 2), ("default", "semi-sync"), NETWORKS, DEPLOYMENTS)
     )
     if setup.is_supported
 )
@@ -55,6 +55,8 @@ _ATTEMPTS: Final = 20
 def cells_of(setup: Setup) -> Iterator[Cell]:
     """Yield every cell that is possible in a set-up."""
     for activity, fault, rule in itertools.product(ACTIVITIES, FAULTS, ("no-rule", "prefer", "must-not")):
+        if (activities := FAULTS[fault].activities) and not (activity in activities and setup.is_strict):
+            continue
         if not (setup.is_pair and rule == "must-not") and activity not in setup.deployment.excluded_activities:
             yield Cell(activity, fault, setup, rule)
 

@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from primacy.recovery.v1.recovery_pb2 import Loss
+
 from benchmarks.availability.environments import DEPLOYMENTS, NETWORKS, Deployment, Network, hardened_options
 from lab import Flavor
 from lab.dump import find_client
@@ -22,14 +24,13 @@ from lab.sites import (
     Layout,
     Naming,
     OptionFile,
-    SemiSync,
     Server,
     World,
     install_world,
 )
 from lab.sites.application import LOCAL_PROXY
 from lab.sites.deployment import run_directory
-from lab.sites.node import Node, NodeUnavailable
+from lab.sites.node import Api, Node, NodeUnavailable
 
 CONNECTION_COUNT: Final = 2
 """The persistent connections of the application."""
@@ -79,7 +80,7 @@ class Setup:
         return not (
             self.deployment_name in self.network.excluded_deployments
             or (self.deployment.topology and self.is_pair)
-            or (self.deployment.has_co_primaries and self.is_strict)
+            or not (self.is_strict or (self.deployment.has_semi_sync_cells and self.network.has_semi_sync_cells))
         )
 
     @property
@@ -101,7 +102,7 @@ class Setup:
 
     @property
     def is_strict(self) -> bool:
-        return self.durability == "strict"
+        return self.durability == "default"
 
     @property
     def is_pair(self) -> bool:
@@ -117,18 +118,15 @@ class Setup:
 
     @property
     def policy(self) -> str:
-        """The options of `primacy policy set` with which the cluster should need no operator."""
-        if self.deployment.has_co_primaries:
-            return "--rebuild-automatically"
-        if not self.is_strict:
-            return "--durability semi-sync --rebuild-automatically"
-        has_one_replica = self.is_pair or self.deployment.is_chain  # The status warns without this option.
-        return "--durability strict" + (f" --degrade-after {DEGRADE_AFTER_S}s" if has_one_replica else "")
+        """The options of `primacy policy set` with which the cluster should need no operator; empty = no policy."""
+        options = [] if self.is_strict else ["--durability semi-sync --rebuild-automatically"]
+        return " ".join([*options, *(["--mode act"] if self.deployment.fleet_advises else [])])
 
-    def policy_command(self, options: str) -> str:
-        """Return the command that replaces the policy of the cluster, and lets primacy act on it."""
-        mode = " --mode act" if self.deployment.fleet_advises else ""
-        return f"policy set {CLUSTER} --replace {options}{mode} --reason benchmark"
+    @property
+    def policy_command(self) -> str:
+        """The command that brings back the policy of the set-up, after the cluster has had another one."""
+        change = f"set {CLUSTER} --replace {self.policy}" if self.policy else f"delete {CLUSTER}"
+        return f"policy {change} --reason benchmark"
 
     @property
     def layout(self) -> Layout:
@@ -138,12 +136,11 @@ class Setup:
             "availability",
             f"{topology} {deployment.bystander}@dc3" if deployment.bystander else topology,
             self.flavor,
-            semi_sync=SemiSync.DEFAULT_TIMEOUT if deployment.has_co_primaries else SemiSync.OFF,
             option_file=OptionFile.ALL_READ_ONLY,
             stock_channels=True,
             co_primary=deployment.replica if deployment.has_co_primaries else "",
             partner_domain=2,  # The preflight asks for it.
-            fleet_policy="--mode advise" if deployment.fleet_advises else "",
+            fleet_policy="--mode advise" if deployment.fleet_advises else self.policy,
             agents_copy=self.has_agents,
             node_sites=SITES[: self.node_count],
             options=(*self.server_options, *self.network.server_options, *deployment.server_options),
@@ -244,6 +241,24 @@ class Cluster:
                 node.signal(signal.SIGKILL)
             yield
 
+    @contextlib.contextmanager
+    def site_powered_off(self, site: str) -> Iterator[list[Server]]:
+        """Cut the power of the servers and the node of a site; yield those servers. The application runs elsewhere."""
+        servers = [server for server in self.sites.servers if server.site == site and server.running]
+        nodes = [node for node in self.running_nodes if node.site == site]
+        with contextlib.ExitStack() as power:
+            for server in servers:
+                power.enter_context(self.powered_off(server))
+            separate_nodes = [node for node in nodes if node not in self.sites.down]
+            for node in separate_nodes:
+                power.enter_context(self.sites.silenced(node.host))
+                self.sites.down.add(node)
+                node.signal(signal.SIGKILL)
+            yield servers
+        for node in separate_nodes:
+            node.start()
+            self.sites.down.discard(node)
+
     async def boot(self, server: Server) -> None:
         """Start what does not run on the host of a server."""
         if self.setup.network.renumbers:
@@ -279,7 +294,8 @@ async def installed(setup: Setup) -> AsyncIterator[World]:
                 await setup.deployment.prepare(sites)
             await sites.run_agents(sites.servers if setup.has_agents else ())
             await sites.require("setting set brake.recoveries 0 --reason benchmark")
-            await sites.require(setup.policy_command(setup.policy))
+            if setup.policy:
+                await sites.require(setup.policy_command)
             await sites.servers[0].sql(*_ORDERS, timeout_s=60)
             await sites.start_applications(SITES[:1])
             sites.direct.address = LOCAL_PROXY
@@ -298,6 +314,13 @@ async def await_health(sites: World) -> None:
             await node.api.require_health()
 
     await await_requirement(require_health)
+
+
+async def require_protection(sites: World) -> None:
+    """Assert that a crash of the primary would be followed by a failover that loses nothing."""
+    health = await sites.call(Api.cluster_health)
+    assert health.rehearsal.loss.state == Loss.STATE_PROVEN_NONE, health.story
+    assert not health.HasField("degrade_time"), health.story
 
 
 async def await_requirement(requirement: Callable[[], Awaitable[None]]) -> None:

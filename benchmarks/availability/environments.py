@@ -34,6 +34,7 @@ class Network:
 
     hosts: Environment = field(default_factory=Environment)
     renumbers: bool = False
+    has_semi_sync_cells: bool = False
     dns_delay_s: float = 0
     dns_hangs: bool = False
     excluded_deployments: tuple[str, ...] = ()
@@ -54,9 +55,8 @@ class Deployment:
         bystander: A further replica that is never promoted, and has no activity.
         replica: The server of the activities, unless any replica will do.
         leaves: Replicas of replicas that get neither an activity nor a promotion rule.
-        is_chain: The primary has only one direct replica.
-        has_co_primaries: The primary also replicates from `replica`. No durability policy supports that, so the option
-            files enable semi-sync.
+        has_co_primaries: The primary also replicates from `replica`.
+        has_semi_sync_cells: It also runs with the durability `semi-sync`; the others have only the default.
         has_shared_hosts: Each node runs on the host of a server.
         has_witness: The third node reaches no server.
         fleet_advises: The fleet has the mode `advise`, and only the cluster has `act`.
@@ -70,7 +70,7 @@ class Deployment:
     bystander: str = ""
     replica: str = ""
     leaves: tuple[str, ...] = ()
-    is_chain: bool = False
+    has_semi_sync_cells: bool = False
     has_co_primaries: bool = False
     has_shared_hosts: bool = False
     has_witness: bool = False
@@ -109,7 +109,7 @@ async def _add_second_source(world: World) -> None:
 
 
 NETWORKS: Final = {
-    "names": Network(),
+    "names": Network(has_semi_sync_cells=True),
     "addresses": Network(Environment(Naming.ADDRESS, Naming.ADDRESS)),
     "alias": Network(Environment(channels=Naming.ALIAS), excluded_deployments=("co-primaries",)),
     "virtual-ip": Network(Environment(channels=Naming.VIRTUAL_IP), excluded_deployments=("co-primaries",)),
@@ -124,7 +124,7 @@ NETWORKS: Final = {
 DEPLOYMENTS: Final = {
     "shared-hosts": Deployment(has_shared_hosts=True),
     "witness": Deployment(has_witness=True),
-    "chain": Deployment(topology="p@dc1 -> m@dc2(l@dc3)", replica="l", is_chain=True),
+    "chain": Deployment(topology="p@dc1 -> m@dc2(l@dc3)", replica="l"),
     "tree": Deployment(topology="p@dc1 -> m1@dc2(l1@dc2) m2@dc3(l2@dc3)", leaves=("l1", "l2")),
     "co-primaries": Deployment(
         replica="r1",
@@ -135,5 +135,5 @@ DEPLOYMENTS: Final = {
     "two-sources": Deployment(bystander="reports", prepare=_add_second_source),
     "settings": Deployment(server_options=_USUAL_SETTINGS),
     "hardened": Deployment(is_hardened=True),
-    "advise": Deployment(fleet_advises=True),
+    "advise": Deployment(fleet_advises=True, has_semi_sync_cells=True),
 }

@@ -70,7 +70,7 @@ class Record:
 def must_await_servers(cell: Cell) -> bool:
     """Return whether the primary dies, and a DBA could not resume writes without overriding an order or the policy."""
     replica = ACTIVITIES[cell.activity].replica
-    if cell.setup.deployment.has_shared_hosts and (cell.activity, cell.fault) == ("reboot", "power-cut"):
+    if cell.setup.deployment.has_shared_hosts and cell.activity == "reboot" and cell.fault.endswith("power-cut"):
         return True  # Two of the three hosts are down, and the majority of the nodes with them.
     if not FAULTS[cell.fault].kills_primary or replica is ReplicaState.USABLE:
         return False

@@ -48,6 +48,8 @@ _FAULTS: Final = {
     "none": "no fault",
     "kill": "`kill -9`",
     "power-cut": "power cut",
+    "site-power-cut": "site without power",
+    "rolling-reboot": "rolling reboot",
     "blip": "network blip",
     "starved-nodes": "nodes starved",
     "restarted-nodes": "nodes restarted",

@@ -21,7 +21,7 @@ from benchmarks.availability.cells import (
     selected_cells,
 )
 from benchmarks.availability.cluster import Setup
-from benchmarks.availability.environments import NETWORKS
+from benchmarks.availability.environments import DEPLOYMENTS, NETWORKS
 from benchmarks.availability.expectations import Record, failures
 from benchmarks.availability.runner import run_cells
 
@@ -45,7 +45,7 @@ def test_few_cells_cover_every_pair_of_values() -> None:
     possible_pairs = {pair for setup in SETUPS for cell in cells_of(setup) for pair in required_pairs(cell.values)}
     assert {pair for cell in cells for pair in required_pairs(cell.values)} == possible_pairs
     assert {("reboot", "ipv6"), ("kill", "witness"), ("2", "alias")} <= possible_pairs
-    assert len(cells) <= 1.2 * len(ACTIVITIES) * len(NETWORKS)
+    assert len(cells) <= 1.2 * len(ACTIVITIES) * max(len(NETWORKS), len(DEPLOYMENTS))
     assert len({cell.setup for cell in cells}) <= 20
 
 
