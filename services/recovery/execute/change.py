@@ -29,7 +29,7 @@ def change(work: AnyWork) -> StepResult:
     """Run the operations of a step, or of its rollback, in order."""
     step, before = work.command.step, work.session.read_settings(work.read())
     restarts_wait = all(SetSemiSync(source=is_on) in step.operations for is_on in (False, True))
-    commits_may_wait = before.writable and not before.sources and step.get_operations(InjectEmpty)
+    commits_may_wait = before.writable and not before.sources and bool(step.get_operations(InjectEmpty))
     if restarts_wait or commits_may_wait or step.get_operations(SetChannelTimers):
         return configure(work)  # It guards the lock, released commits and the relay log.
     if step.get_operations(PurgeBinaryLogs):

@@ -243,3 +243,26 @@ async def test_co_primaries_are_protected_like_a_pair(lab: Lab, tmp_path: Path, 
             await shop.until(shop.is_protected)
             await shop.commits(writer)
     assert not await writer.lost_ids(primary)
+
+
+@pytest.mark.mysql
+async def test_replica_keeps_replicating_after_it_gets_a_second_source(lab: Lab, tmp_path: Path) -> None:
+    fleet = await deploy(lab, "p -> r1 r2", Flavor.MYSQL)
+    other, reports, account = (await lab.deploy("crm")).primary, fleet["r2"], fleet.credentials.replication
+    async with shop_of(fleet, tmp_path) as shop:
+        await shop.until(shop.is_protected)
+        with Writer([fleet["p"]], answer_timeout_s=30) as writer:
+            await reports.execute(
+                f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {other.port},"
+                f" SOURCE_USER = '{account.user}', SOURCE_PASSWORD = '{account.password}', SOURCE_AUTO_POSITION = 1,"
+                " SOURCE_SSL = 1 FOR CHANNEL 'crm'",
+                "START REPLICA FOR CHANNEL 'crm'",
+            )
+
+            async def has_stopped_acknowledging():
+                return await reports.variable("rpl_semi_sync_replica_enabled") in (0, "0", "OFF")
+
+            await shop.until(has_stopped_acknowledging)
+            await shop.commits(writer)
+            last_id = writer.acknowledged[-1].id
+            await shop.until(lambda: reports.query(f"SELECT 1 FROM app.writes WHERE id = {last_id}"))

@@ -72,6 +72,7 @@ _TIMERS: Final = SetChannelTimers("", timedelta(seconds=1), timedelta(seconds=1)
 """With these heartbeats, a replica notices a silent source within the default failure timeout. The net timeout expires
 only after a failover has begun: an IO thread that is reconnecting to a silent host needs 2 s to stop, and under strict
 durability commits would wait for that."""
+_QUEUEING_FAILED: Final = (1595, 13122)
 WRITE_OPTION_FILE: Final = "let its agent write the option file for the next start"
 _FAST_TIMERS: Final = altered(_TIMERS, heartbeat_period=timedelta(milliseconds=250))
 """For a failure timeout below 2 s, in which a replica could not miss two of the usual heartbeats."""
@@ -303,8 +304,13 @@ def _replica_semi_sync_step(replica: Instance, goal: SetSemiSync) -> Step:
     semi_sync, purpose = replica.semi_sync, "acknowledge commits" if goal.replica else "do not acknowledge commits"
     operations = [SetSemiSync(source=False)] if semi_sync.source_enabled and goal.source is False else []
     # On MariaDB, a restart of the IO thread deletes the relay log unless the applier runs.
+    # On MySQL, all channels share one semi-sync state. So a second source without semi-sync breaks the first channel.
+    curable_errors = _QUEUEING_FAILED if len(replica.channels) > 1 and not goal.replica else ()
     can_restart_io = replica.replicating or (
-        not dialect_of(replica).mariadb and all(channel.io_state is ThreadState.ON for channel in replica.channels)
+        not dialect_of(replica).mariadb
+        and all(
+            channel.io_state is ThreadState.ON or channel.io_errno in curable_errors for channel in replica.channels
+        )
     )
     if goal.replica:
         needs_restart = semi_sync.replica_enabled and not is_acknowledging(replica)
