@@ -14,7 +14,7 @@ if [ ! -e configured ]; then
     sleep 2
   done
   # With the default of an hour, the second failover of a trial would wait for `primacy acknowledge`.
-  retry primacy policy set fleet --durability strict --rebuild-automatically --block-period 10s --reason staging
+  retry primacy policy set fleet --block-period 10s --reason staging
   touch configured
 fi
 retry primacy status

@@ -1,7 +1,8 @@
 """`python -m tests.staging docker compose`: run the steps of docs/how-to/deploy.md, in order.
 
-After each, an application on the host writes and reads through HAProxy, and writes with the page's Python client. The
-project has a name and ports of its own, and is removed with its volumes at the end.
+After each, an application on the host writes and reads through HAProxy, and writes with the page's Python client.
+Before the last step, the nodes are started as for servers of one's own. The project has a name and ports of its own,
+and is removed with its volumes at the end.
 """
 
 from __future__ import annotations
@@ -9,10 +10,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import http.client
 import json
 import os
 import re
 import shlex
+import ssl
 import subprocess
 import sys
 import time
@@ -175,6 +178,26 @@ def _client_of_page() -> Iterator[Engine]:
     names["engine"].dispose()
 
 
+async def _check_own_servers(staging: Staging) -> None:
+    """Start compose.yaml alone. The servers keep running, and stand for those of a user."""
+    own = "COMPOSE_FILE=compose.yaml PRIMACY_SEEDS=mysql1:3306,mysql2:3306,mysql3:3306 docker compose"
+    staging.run(f"{own} up --wait")
+    staging.run(f"{own} exec -T cli primacy node wait")
+    assert "observe" in staging.run(f"{own} exec -T cli primacy switchover staging 2>&1 || true")
+    url, _, token = staging.run(f"{own} exec -T cli console").strip().removesuffix("&/").partition("/#token=")
+    assert _status_of(url, "") == http.HTTPStatus.UNAUTHORIZED
+    await eventually(lambda: _status_of(url, token) == http.HTTPStatus.OK, within=_WITHIN_S)
+    staging.report(f"with servers of one's own, it observes, needs a token, and routes to {await staging.write()}")
+
+
+def _status_of(url: str, token: str) -> int:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+    with contextlib.closing(http.client.HTTPSConnection(url.removeprefix("https://"), context=tls)) as connection:
+        connection.request("GET", "/api/clusters", headers={"authorization": f"Bearer {token}"} if token else {})
+        return connection.getresponse().status
+
+
 async def _check(staging: Staging) -> None:
     await staging.follow(1)
     assert staging.compose("exec", "-T", "node1-recovery", "id", "-u").strip() != "0"
@@ -200,6 +223,7 @@ async def _check(staging: Staging) -> None:
         await staging.check_routes(engine)
     staging.report(await staging.await_health())
     print(staging.primacy("history"), end="")
+    await _check_own_servers(staging)
     await staging.follow(9)
 
 

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import re
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +19,7 @@ from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
 from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
+from services.shared.registry.policy import Mode
 from services.shared.runtime.config.configuration import SettingsT, read_settings, service_of
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.config.values import CONFIG_FILE, CONFIG_VARIABLE
@@ -56,6 +60,7 @@ def environment(service: dict[str, Any]) -> dict[str, str]:
 
 def test_there_are_three_nodes_of_five_services() -> None:
     assert set(SUITE["services"]) == {
+        "certificates",
         "cli",
         "haproxy",
         *NODES,
@@ -71,19 +76,68 @@ def test_a_service_runs_its_module_and_says_how_healthy_it_is(node: str, name: s
     assert not re.search("python|primacy", json.dumps(service["healthcheck"]["test"])), "too expensive for a check"
 
 
-def settings_of(kind: type[SettingsT], node: str) -> SettingsT:
-    """Return what a service reads in its container, with the defaults of the variables of Compose."""
-    service = SUITE["services"][f"{node}-{service_of(kind)}"]
+def settings_of(kind: type[SettingsT], node: str, tls_volumes: Path | None = None) -> SettingsT:
+    """Return what a service reads in its container, with the defaults of the variables of Compose.
+
+    With the volumes of the certificates, that is for servers of one's own; otherwise, for the staging servers.
+    """
+    name = f"{node}-{service_of(kind)}"
+    service = SUITE["services"][name]
     (config,) = service["configs"]
     assert config["target"] == str(CONFIG_FILE)
-    variables = {name: re.sub(r"\$\{\w+:-(.*)\}", r"\1", value) for name, value in environment(service).items()}
+    given = environment(service) | ({} if tls_volumes else environment(TOPOLOGY["services"][name]))
+    variables = {
+        variable: re.sub(r"\$\{\w+:-(.*)\}", r"\1", value).replace("/etc/primacy-tls", f"{tls_volumes}/{node}")
+        for variable, value in given.items()
+        if value is not None
+    }
     return read_settings(kind, {**variables, CONFIG_VARIABLE: str(ROOT / SUITE["configs"][config["source"]]["file"])})
+
+
+def sign_certificates(volumes: Path) -> None:
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    subprocess.run(["sh", ROOT / "compose/certificates.sh", volumes], env={**os.environ, "PATH": path}, check=True)
+
+
+@pytest.fixture(scope="module")
+def tls_volumes(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    volumes = tmp_path_factory.mktemp("volumes")
+    for mount in SUITE["services"]["certificates"]["volumes"][1:]:
+        (volumes / mount.rpartition("/")[2]).mkdir()
+    sign_certificates(volumes)
+    return volumes
+
+
+@pytest.mark.parametrize(("node", "name"), EVERY_SERVICE)
+def test_with_own_servers_a_service_demands_certificates(node: str, name: str, tls_volumes: Path) -> None:
+    settings = settings_of(SETTINGS[name], node, tls_volumes)
+    assert (settings.tls_enabled, settings.allow_plaintext) == (True, False)
+    mounts = SUITE["services"][f"{node}-{name}"]["volumes"]
+    assert [mount for mount in mounts if "-tls:" in mount] == [f"{node}-tls:/etc/primacy-tls:ro"]
+
+
+@pytest.mark.parametrize("node", NODES)
+def test_nodes_act_by_default_only_on_the_staging_servers(node: str, tls_volumes: Path) -> None:
+    assert settings_of(RecoverySettings, node, tls_volumes).policy is Mode.OBSERVE
+    assert settings_of(RecoverySettings, node).policy is Mode.ACT
+
+
+def test_next_start_keeps_the_certificates(tls_volumes: Path) -> None:
+    before = {file: file.read_bytes() for file in tls_volumes.glob("*/*")}
+    sign_certificates(tls_volumes)
+    assert {file: file.read_bytes() for file in tls_volumes.glob("*/*")} == before
+
+
+def test_staging_keeps_the_default_durability() -> None:
+    (options,) = re.findall(r"policy set fleet (.*) --reason", (ROOT / "compose/setup.sh").read_text(encoding="utf-8"))
+    assert options == "--block-period 10s"
 
 
 @pytest.mark.parametrize(("node", "name"), EVERY_SERVICE)
 def test_a_service_has_valid_settings_and_the_network_of_its_node(node: str, name: str) -> None:
     settings = settings_of(SETTINGS[name], node)
     assert (settings.node, settings.address.host) == (node, node)
+    assert (settings.tls_enabled, settings.allow_plaintext) == (False, True)
     assert SUITE["services"][f"{node}-{name}"]["network_mode"] == f"service:{node}"
 
 
@@ -100,7 +154,8 @@ def test_no_two_services_share_a_volume_or_a_published_port() -> None:
     ports = [port.rpartition(":")[0] for service in services for port in service.get("ports", ())]
     assert len(ports) == len(set(ports)) == 17
     assert all(port.startswith("127.0.0.1:${PRIMACY_") for port in ports)
-    volumes = [mount.split(":")[0] for service in services for mount in service.get("volumes", ())]
+    mounts = (mount for service in services for mount in service.get("volumes", ()))
+    volumes = [mount.split(":")[0] for mount in mounts if not mount.endswith(":ro")]
     assert len(volumes) == len(set(volumes))
 
 
