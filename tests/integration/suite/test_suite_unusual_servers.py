@@ -145,11 +145,11 @@ async def test_indirect_replica_with_the_id_of_the_primary_is_neither_healthy_no
         assert await is_replicating(twin)
         assert not await has_row(twin, 1)
 
-        await await_health(suite, "may have skipped a transaction")
+        await await_health(suite, "has data drift")
         await twin.execute("SET GLOBAL server_id = 78")
         await operator.run("preflight {p}", code=None)  # It reads every server.
         await suite.caught_up()
-        await await_health(suite, "may have skipped a transaction")
+        await await_health(suite, "has data drift")
 
 
 async def has_read_whole_log(replica: LabInstance, source: LabInstance) -> bool:
