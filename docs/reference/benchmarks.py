@@ -521,7 +521,8 @@ def _fleet(lines: Sequence[Line]) -> Iterable[str]:
     yield "## Large fleets"
     yield (
         "One node watches scripted servers, in clusters of 3 to 40, whose positions move all the time. Two clusters"
-        " are real, and lose their primaries. A cluster is protected only after its primary is published, and a"
+        " are real, replicate asynchronously, and lose their primaries."
+        " A cluster is protected only after its primary is published, and a"
         " node without enough processor time starts slowly. `make bench NAME=fleet INSTANCES=3000` measures"
         " another size, and the reference has [advice on sizing](../reference/group.md#sizing)."
     )

@@ -260,6 +260,8 @@ async def test_remaining_node_continues_with_a_living_and_with_a_dead_primary(la
     inspect, _, recover, check = blocks("Restore")
     async with installed(fleet, hosts, "db-a") as (operator, application):
         (node,) = operator.nodes
+        # The servers start writable, and after a restore nothing proves a failover lossless.
+        await operator.eventually(node, "primacy policy set shop --durability async --reason test")
         async with application.undisturbed(fleet["p"]):
             await rotate_passwords(operator)
             before = await operator.published(node)
