@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from copy import deepcopy
+from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
@@ -13,6 +14,9 @@ from services.recovery.core.steps.fence import UNNAMED_CLIENT
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED
+
+_LOCKED: Final = "overrides tx_read_only"
+"""Only this error of a step leaves an applier stopped on purpose."""
 
 
 def explain_own_stops(condition: Condition, cluster: Cluster, history: Sequence[Recovery]) -> Condition:
@@ -33,7 +37,7 @@ def explain_own_stops(condition: Condition, cluster: Cluster, history: Sequence[
 
 
 def _find_error(server: InstanceKey, history: Sequence[Recovery]) -> str:
-    """Return the last error on a server since it was replaced, if possible one that names a client.
+    """Return the last error of a locked server since it was replaced, if possible one that names a client.
 
     Only the first attempt sees the client. After it, the keeper of the lock kills each session that waits.
     """
@@ -41,5 +45,5 @@ def _find_error(server: InstanceKey, history: Sequence[Recovery]) -> str:
     for recovery in history:
         if recovery.failed == server and recovery.counts_as_promotion:
             errors.clear()
-        errors += (step.error for step in recovery.steps if step.instance == server and step.error)
+        errors += (step.error for step in recovery.steps if step.instance == server and _LOCKED in step.error)
     return max(reversed(errors), key=lambda error: UNNAMED_CLIENT not in error, default="")
