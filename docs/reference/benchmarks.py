@@ -260,10 +260,18 @@ def _longest(cells: Iterable[Line]) -> str:
     return f"{max(outages):.1f}" if outages else ""
 
 
+def _measured_faults(cells: Iterable[Line]) -> dict[str, str]:
+    """Return the faults that the cells have, each with its title."""
+    measured = {cell["mode"].split("/")[1] for cell in cells}
+    return {fault: title for fault, title in _FAULTS.items() if fault in measured}
+
+
 def _availability(cells: Sequence[Line]) -> Iterable[str]:
+    faults = _measured_faults(cells)
+
     def row(durability: str) -> tuple[str, ...]:
         own = [cell for cell in cells if _durability(cell) == durability]
-        by_fault = (_longest(cell for cell in own if cell["mode"].split("/")[1] == fault) for fault in _FAULTS)
+        by_fault = (_longest(cell for cell in own if cell["mode"].split("/")[1] == fault) for fault in faults)
         return f"`{durability}`", *by_fault
 
     yield "## Availability during routine work"
@@ -274,7 +282,7 @@ def _availability(cells: Sequence[Line]) -> Iterable[str]:
     )
     if not cells:
         return
-    yield _table(("longest time without writes, s", *_FAULTS.values()), map(row, sorted(set(map(_durability, cells)))))
+    yield _table(("longest time without writes, s", *faults.values()), map(row, sorted(set(map(_durability, cells)))))
     yield (
         "The table leaves out the cases in which the work leaves no usable replica, so that writes may wait until a"
         " server returns. A pair that loses its replica waits for `--degrade-after` or the semi-sync timeout, also"
@@ -323,12 +331,13 @@ def _availability_cells(cells: Sequence[Line]) -> Iterable[str]:
     )
     if not cells:
         return
+    faults = _measured_faults(cells)
     by_activity: dict[str, dict[str, list[Line]]] = {}
     for cell in sorted(cells, key=lambda cell: cell["mode"]):
         activity, fault = cell["mode"].split("/")[:2]
-        by_activity.setdefault(activity, {name: [] for name in _FAULTS})[fault].append(cell)
+        by_activity.setdefault(activity, {name: [] for name in faults})[fault].append(cell)
     yield _table(
-        ("longest time without writes, s", *_FAULTS.values()),
+        ("longest time without writes, s", *faults.values()),
         (
             (f"`{activity}`", *(", ".join(map(outage, column)) for column in by_fault.values()))
             for activity, by_fault in by_activity.items()
