@@ -58,7 +58,7 @@ REQUESTS: dict[Callable[..., Request], list[Request]] = {
     **{request: [request()] for request in (advised.acknowledge_all, advised.enable_recoveries)},
     advised.rebuild: [advised.rebuild(SERVER), advised.rebuild(SERVER, from_primary=True)],
     advised.resume_with_loss: [advised.resume_with_loss("shop", SERVER)],
-    advised.failover_with_loss: [advised.failover_with_loss(SERVER, "dr")],
+    advised.accepting_loss: [advised.accepting_loss(advised.failover(SERVER, name)) for name in ("", "dr")],
     advised.failover_to: [advised.failover_to(SERVER, InstanceKey("db9", 3306))],
     advised.relocate: [advised.relocate(SERVER, InstanceKey("db9", 3306))],
     advised.acknowledge: [advised.acknowledge(SERVER), advised.acknowledge(ID)],
