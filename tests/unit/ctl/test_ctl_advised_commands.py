@@ -138,4 +138,6 @@ def test_command_sends_its_request(advice: Request) -> None:
 
 def test_every_request_is_tried() -> None:
     functions = (function for name, function in inspect.getmembers(advised, inspect.isfunction) if name[0] != "_")
-    assert {function for function in functions if function.__annotations__["return"] == "Request"} <= REQUESTS.keys()
+    assert {
+        function for function in functions if function.__annotations__.get("return") == "Request"
+    } <= REQUESTS.keys()
