@@ -77,7 +77,7 @@ async def _act(narrator: Narrator, fleet: Fleet, nodes: tuple[NodeAddress, ...])
         before = await settled(suite, len(fleet))
         narrator.show(nodes_lines([opinion.status for opinion in before]))
         narrator.show(topology_lines(_snapshot(before)))
-        narrator.stage("No policy is set: primacy times a few commits, and then lets each commit wait for a replica")
+        narrator.stage("Without any policy, primacy lets each commit wait for a replica")
         narrator.say(await healthy(suite, fleet))
         narrator.stage(f"An application writes to {fleet.primary.endpoint} continuously")
         with Writer(list(fleet)) as writer:

@@ -35,9 +35,9 @@ async def test_node_is_set_up_started_and_fails_over(program: Path, lab: Lab, tm
     host.configure('mysql = { user = "generated", reader_user = "generated_reader" }\n')  # The lab has the defaults.
     primacy = ("env", "-i", f"--chdir={tmp_path}", f"PRIMACY_CONFIG={host.config_file}", str(program))
 
-    async def knows_all_servers() -> bool:
+    async def is_protected() -> bool:
         _, out, _ = await run(*primacy, "status", fleet.primary.endpoint, "--output", "json")
-        return out.count("ROLE_REPLICA") >= 2
+        return out.count("ROLE_REPLICA") >= 2 and "STATE_PROVEN_NONE" in out
 
     _, out, err = await run(*primacy, "init", "--seed", ",".join(fleet.endpoints), *host.options, deadline_s=300)
     assert "`primacy up` starts it" in out, out + err
@@ -45,7 +45,7 @@ async def test_node_is_set_up_started_and_fails_over(program: Path, lab: Lab, tm
     node = ServerProcess((*primacy, "up"), directory=host.directory)
     try:
         await eventually(lambda: "all services listen" in host.logs(), within=300, message=host.logs)
-        await eventually(knows_all_servers, within=120, message=host.logs)
+        await eventually(is_protected, within=120, message=host.logs)
         with Writer(tuple(fleet), pause_s=0.1) as writer:
             await eventually(lambda: writer.count, within=60)
             fleet.primary.kill()

@@ -25,6 +25,7 @@ from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import RetryPolicy
 from services.shared.mysql.binlog import listed_earlier_gtids
+from services.shared.mysql.commit_waits import committed_position
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import ConnectionLost, ServerTimeout, StatementFailed
 from services.shared.mysql.gtid import MysqlGtidSet
@@ -188,7 +189,9 @@ class ModelSession(port.Session):
             case Ahead.END_OF_LOG:
                 return server.data.end
             case Ahead.SEMI_SYNC:
-                position = server.committed_position if server.release.mariadb else None
+                file, offset = server.committed_position.file, server.committed_position.position
+                status = {"binlog_snapshot_file": file, "binlog_snapshot_position": str(offset)}
+                position = committed_position(status) if server.release.mariadb else None
                 return altered(self._observed(server, "semi_sync").semi_sync, committed_position=position)
             case Ahead.REFUSING_VARIABLES:
                 return replace(server.variables)

@@ -15,6 +15,7 @@ from pymysql.constants import CR
 
 from services.recovery.integrations.proxysql.rows import Pool, Row, Tables
 from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable
+from services.shared.mysql.dialect import literal
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
@@ -39,7 +40,9 @@ _DESTINATIONS: Final = (
 )
 _READ_ONLY: Final = "SHOW GLOBAL VARIABLES LIKE 'read_only'"
 _RETRIES: Final = "mysql-query_retries_on_failure"
-_SELECT_RETRIES: Final = f"SELECT variable_value FROM runtime_global_variables WHERE variable_name = '{_RETRIES}'"  # noqa: S608
+_SELECT_RETRIES: Final = (
+    f"SELECT variable_value FROM runtime_global_variables WHERE variable_name = {literal(_RETRIES)}"  # noqa: S608
+)
 END_RETRIES: Final = (f"SET {_RETRIES} = 0", "LOAD MYSQL VARIABLES TO RUNTIME", "SAVE MYSQL VARIABLES TO DISK")
 _PING: Final = "SELECT 1"
 _Result = Sequence[Sequence[Any]]
