@@ -146,7 +146,7 @@ FENCES: Final[Mapping[str, Circumstance]] = {
         (Step(1, Action.KILL_AT_STATEMENT, hold_s=3, begins_at=Moment.PROMOTION), _KILL_NOW), policies=_ANY_RULE
     ),
     "the primary returns at the promotion": Circumstance(
-        (Step(1, Action.CUT_OFF, ends_at=Moment.PROMOTION),), options=_SOON, last_pause_s=8
+        (Step(1, Action.CUT_OFF, ends_at=Moment.PROMOTION),), options=_SOON, last_pause_s=8, flaps=False
     ),
     "the primary vanishes late in its fence": Circumstance(
         (Step(1, Action.VANISH_AT_STATEMENT, hold_s=8, begins_at=Moment.LATE_IN_FENCE), _FAILOVER),
