@@ -20,7 +20,7 @@ pytestmark = pytest.mark.timeout(200)
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_replica_is_made_read_only_once_and_keeps_its_readers(flavor: Flavor, tmp_path: Path) -> None:
     async with Lab() as lab:
-        fleet = await lab.deploy("p -> r", flavor=flavor)
+        fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True)
         p, r = fleet
         await r.execute("SET GLOBAL read_only = OFF")
 
@@ -29,10 +29,14 @@ async def test_replica_is_made_read_only_once_and_keeps_its_readers(flavor: Flav
 
         with Writer([p]) as writer, r.connect(account=fleet.credentials.app) as reader:
             async with Suite(fleet, tmp_path, nodes=1) as suite:
+
+                async def has_successor() -> bool:
+                    return any(cluster.rehearsal.successor for cluster in (await suite.node(1).health()).clusters)
+
                 await suite.settled(fleet)
                 await eventually(has_one_writer, within=30, message=suite.logs)
                 reader.query("SELECT 1")
-                await eventually(lambda: status_has(suite, "A failover now would promote"), within=40)
+                await eventually(has_successor, within=40)
 
                 await r.execute("SET GLOBAL read_only = OFF")  # An operator's decision.
                 await eventually(lambda: status_has(suite, "is a replica and not read-only"), within=40)

@@ -497,6 +497,11 @@ RELAY_LOGS: dict[str, tuple[Instance, list[Instance], str]] = {
     "the source has lost it": (BEHIND, [primary(reading=READ)], MORE),
     "not comparable": (BEHIND, [mariadb_replica("b", 110), replica("c", flavor=None)], MORE),
     "another writer has used its numbers": (MARIADB_BEHIND, [FORKED], "0-1-101-110"),
+    "it has nothing of that writer": (
+        MARIADB_BEHIND,
+        [mariadb_replica("b", executed_gtid_set="0-7-900"), replica("c"), replica("d", flavor=None)],
+        "0-1-101-110",
+    ),
     "another writer has continued after it": (MARIADB_BEHIND, [CONTINUED], ""),
     "unknown": (replica("a", received_gtid_set="?"), [replica("b")], "changes"),
     "by position, only copy": (at("a", 900), [at("b", 800)], "changes"),
