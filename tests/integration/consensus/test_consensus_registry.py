@@ -187,13 +187,13 @@ async def test_validated_update_is_applied_unless_the_item_has_changed(registry:
 async def test_contradictory_policy_is_refused_when_it_is_set(
     registry: RegistryServiceAsyncStub,
 ) -> None:
-    fleet = pb.Policy(fleet=True, mode=pb.Policy.MODE_ACT, fence_required=True)
+    fleet = pb.Policy(fleet=True, mode=pb.Policy.MODE_ACT, fence_required=False)
     before = (await registry.SetPolicy(pb.SetPolicyRequest(policy=fleet, **origin()))).policy
-    cluster = pb.Policy(cluster_id=new_id(), loss_rule=pb.Policy.LOSS_RULE_AVAILABILITY_FIRST)
+    cluster = pb.Policy(cluster_id=new_id(), loss_rule=pb.Policy.LOSS_RULE_LOSSLESS)
     refused = await refusal(registry.SetPolicy(pb.SetPolicyRequest(policy=cluster, **origin())))
     assert (refused.code, refused.reason) == (grpc.StatusCode.INVALID_ARGUMENT, "CONTRADICTION")
     assert cluster.cluster_id in refused.message
-    cluster.fence_required = False
+    cluster.fence_required = True
     await registry.SetPolicy(pb.SetPolicyRequest(policy=cluster, **origin()))
     listed = await registry.ListPolicies(pb.ListPoliciesRequest(consistency=pb.READ_CONSISTENCY_LINEARIZABLE))
     assert before in listed.policies

@@ -13,6 +13,7 @@ from lab.nodes.certificates import Authority
 from lab.replication import execute_unlogged
 from services.discovery.core.detectors.shortfalls import ClusterComparison
 from services.discovery.probe.profiles import MysqlProfiles
+from services.shared.mysql.access import tls_context
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
@@ -43,7 +44,14 @@ async def test_each_difference_is_found_and_ends(lab: Lab, tmp_path: Path, flavo
     await fleet.caught_up()
     members = [Instance(InstanceKey.parse(server.endpoint), flavor=flavor) for server in fleet]
     account, patience = fleet.credentials.reader, timedelta(seconds=30)
-    settings = ConnectionSettings(account.user, account.password, connect_timeout=patience, read_timeout=patience)
+    settings = ConnectionSettings(
+        account.user,
+        account.password,
+        connect_timeout=patience,
+        read_timeout=patience,
+        tls=tls_context(None, verify_names=False),
+        tls_required=False,
+    )
     reader, comparison = MysqlProfiles(settings, 1), ClusterComparison([account.user])
 
     async def expect(*lacks: Lack, in_days: int = 0) -> None:
