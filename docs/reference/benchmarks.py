@@ -69,6 +69,7 @@ _FURTHER: Final = {
     "failover RTT_MS=40 DURABILITY=strict": "the outage at your distance; `BEFORE=commit` compares two versions",
     "failover PROFILE=busy": "the outage with 1,000 connections and a write load; needs sysbench",
     "failover MODE=stop": "a primary that hangs, and what it acknowledges when it continues",
+    "commits": "what the default durability costs a commit, against `async`",
     "sites": "sites that are cut off, short network outages, and virtual IPs",
     "consensus": "writes, elections and snapshots of the Raft group",
     "probe": "the cost of a probe",
