@@ -173,7 +173,7 @@ async def test_token_admits_one_key_until_it_expires(hosts: Hosts) -> None:
     host, key = hosts.new("db-a"), new_key()
     token, _ = await host.init()
     enrollment = await redeem(host, token, key)
-    assert enrollment.files.keys() == {"password", "reader_password"}
+    assert enrollment.files.keys() == {"password", "reader_password", "replication_password", "clone_password"}
     assert b"PRIVATE" not in msgspec.msgpack.encode(enrollment)
     assert (await redeem(host, token, key)).files == enrollment.files, "an interrupted client repeats its request"
     with pytest.raises(CtlError, match="already used"):
