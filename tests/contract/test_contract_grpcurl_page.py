@@ -79,8 +79,8 @@ async def test_every_example_works_as_shown(tmp_path: Path) -> None:
     await terminal.check(certificates)
     settings = {f"{ALL_SERVICES}{name}": str(tmp_path / "certs" / file) for name, file in _TLS_FILES.items()}
     async with Lab() as lab:
-        fleet = await lab.deploy("db1 -> db2 db3")
-        async with Suite(fleet, tmp_path / "suite", nodes=1, seeds=(), settings=settings, asynchronous=True) as suite:
+        fleet = await lab.deploy("db1 -> db2 db3", semi_sync=True)
+        async with Suite(fleet, tmp_path / "suite", nodes=1, seeds=(), settings=settings) as suite:
             address = suite.node(1).node.endpoint(Service.RECOVERY)
             # As root on the node.
             on_node = {**settings, "PRIMACY_NODES": str(suite.node(1).node)}

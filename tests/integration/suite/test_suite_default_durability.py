@@ -133,9 +133,9 @@ async def test_distant_replica_does_not_slow_commits(lab: Lab, tmp_path: Path, f
     primary.network.spare(lambda _: False)
     await primary.network.delay(0.025)
     async with shop_of(fleet, tmp_path) as shop:
-        status = await shop.status_with("each commit would wait more than 5 ms")
-        assert "add a replica in the site of" in status
-        assert "--durability async" in status
+        # While a trial is repeated, the status describes that instead of the remedy.
+        for text in ("each commit would wait more than 5 ms", "add a replica in the site of", "--durability async"):
+            await shop.status_with(text)
         await shop.until(lambda: is_not(waits_for_replicas(primary)))
         assert not await is_strict_in_force(shop.suite.node(1))
         await primary.network.heal()

@@ -12,7 +12,6 @@ from typing import Final
 
 import grpc
 import pytest
-from primacy.consensus.v1 import registry_pb2, state_pb2
 from primacy.recovery.v1 import recovery_pb2
 
 from benchmarks.checkouts import checkout_of
@@ -91,11 +90,6 @@ async def await_agreement(suite: Suite, group_version: int) -> None:
         return {view.state_digest for view in views} if positions == {(views[0].last_index, group_version)} else set()
 
     assert len(await eventually(digests, within=_WITHIN_S, retry_on=grpc.aio.AioRpcError, message=suite.logs)) == 1
-
-
-async def stored_agents(node: SuiteNode) -> list[registry_pb2.KnownAgent]:
-    """Return the agents in the registry, which the previous release could not read."""
-    return list((await node.registry.ListKnownAgents(registry_pb2.ListKnownAgentsRequest())).known_agents)
 
 
 async def install(suite: Suite, node: SuiteNode, checkout: Path) -> None:
@@ -192,12 +186,11 @@ async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous:
             await install(suite, second, REPOSITORY)
             await install(suite, third, REPOSITORY)
             await await_agreement(suite, old_version)
-            with pytest.raises(grpc.aio.AioRpcError, match="finish the upgrade first"):
-                await first.state.SetKnownAgent(state_pb2.SetKnownAgentRequest(), timeout=_WITHIN_S)
-            assert not await stored_agents(first)
+            fence = "policy set fleet --fence --plan --reason test"  # The previous release would refuse this entry.
+            assert (await primacy(*fence.split(), "--nodes", str(first.node), within_s=_WITHIN_S)).code
             await run(first, "node raise-version")
             await await_agreement(suite, MAX_GROUP_VERSION)
-            await eventually(lambda: stored_agents(first), within=_WITHIN_S, message=suite.logs)
+            await run(first, fence)
 
             # Agents and routers are upgraded last, so they must also work with the new group version.
             (primary,) = (server for server in fleet if server.running and server not in (primary, drifted))
