@@ -8,7 +8,7 @@ import pymysql
 import pytest
 
 from lab import Account, Flavor
-from lab.sites import CLUSTER, Environment, Layout, OptionFile, install_world
+from lab.sites import ASYNCHRONOUS, CLUSTER, Environment, Layout, OptionFile, install_world
 from lab.sites.server import connect
 from lab.topology import InstanceSpec
 from tests.integration.suite.test_suite_installed_world import await_health, await_writes_on
@@ -25,7 +25,16 @@ async def hosts_of(server, user):
     [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)],
 )
 async def test_accounts_admit_only_nodes_and_servers_and_follow_new_ones(flavor):
-    layout = Layout("world", "p@dc1 -> r1@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1", "dc2"))
+    # The lab opens its primary by SQL. Without an agent, a strict MariaDB cluster warns that it may start writable.
+    policy = ASYNCHRONOUS if flavor is Flavor.MARIADB else ""
+    layout = Layout(
+        "world",
+        "p@dc1 -> r1@dc2",
+        flavor,
+        option_file=OptionFile.ALL_READ_ONLY,
+        fleet_policy=policy,
+        node_sites=("dc1", "dc2"),
+    )
     async with install_world(layout, Environment(default_accounts=True), applications=False) as world:
         first, second = world.servers
         nodes = {node.host.address for node in world.nodes}
