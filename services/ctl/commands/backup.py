@@ -114,7 +114,7 @@ def _add_files(archive: tarfile.TarFile, paths: Iterable[Path], config_file: Pat
             (secrets.keys if has_private_key(path) else secrets.others).append(str(path))
         if encrypt is not None:
             add(path, Path(f"{path}{SUFFIX}"), encrypt(content))
-    # The keys of the group's own authority are made anew.
+    # The keys of the group's own authority are created again.
     missing = [*secrets.others, *(key for key in secrets.keys if Path(key).is_relative_to(config_file.parent))]
     if missing:
         add(config_file.resolve(), config_file.with_name(NOTICE_FILE), notice_text(missing).encode())

@@ -33,7 +33,7 @@ _PERIOD_S: Final = 5.0
 _RETRY_S: Final = 1.0
 """The same while a cluster has no server to claim, so that a change of its mode takes effect soon."""
 _EXPIRY_PERIODS: Final = 4
-"""A server ends a session that was silent for this long, so a node that has lost its power leaves no lasting claim."""
+"""A server ends a session that was silent for this long, so the claim of a node that has lost power expires."""
 _WAIT_PERIODS: Final = 6
 """How long another group must be gone. Its claim also lapses for a few seconds whenever it changes its leader."""
 _AFTER_ERROR_S: Final = 60.0
