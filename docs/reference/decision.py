@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from services.recovery.core.decision.decision import Row
+from services.recovery.core.rules.decision.decision import Row
 from services.recovery.core.rules.rules import TABLES, Rule
 
 ROLES_PAGE: Final = Path(__file__).with_name("roles.md")

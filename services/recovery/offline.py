@@ -35,11 +35,11 @@ from typing import Final, TypeVar
 from google.protobuf import json_format
 from primacy.consensus.v1 import registry_pb2
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.engine.dry_run import plan
 from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.messages.convert import plan_to_proto
 from services.shared.offline.offline_file import (

@@ -13,21 +13,21 @@ from primacy.recovery.v1.agent_pb2 import CopyOrder, CopyStatus
 from primacy.recovery.v1.health_pb2 import AgentReport
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.hooks import HookCall, HookOutcome, Hooks
 from services.recovery.core.model.recovery import JournalRecord, Recovery, RecoverySelection
-from services.recovery.core.model.software import Software
-from services.recovery.core.model.step import Step, StepKind
-from services.recovery.core.model.verification import Chunk, TableCursor
-from services.recovery.core.procedures.changes.context import ServerDetails
-from services.recovery.core.servers.agents import LogOffer
-from services.recovery.core.servers.copies import (
+from services.recovery.core.model.servers.agents import LogOffer
+from services.recovery.core.model.servers.copies import (
     CopyHost,
 )
-from services.recovery.core.servers.inventory import Table
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord, RecordUpdate
-from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.model.servers.inventory import Table
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, RecordUpdate
+from services.recovery.core.model.software import Software
+from services.recovery.core.model.step import Step, StepKind
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.model.verification import Chunk, TableCursor
+from services.recovery.core.procedures.changes.context import ServerDetails
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.shared.mysql.privileges import Task
 from services.shared.topology.channel import BinlogPosition, Upstream
 from services.shared.topology.instance import Instance

@@ -8,8 +8,8 @@ import pytest
 
 from lab import Lab
 from lab.replication import change_unlogged
+from services.recovery.core.model.servers.inventory import Table
 from services.recovery.core.model.verification import TableCursor, TableResult
-from services.recovery.core.servers.inventory import Table
 from services.recovery.ports import ComparisonWaits, TableComparer
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
+from services.recovery.core.model.servers.inventory import Table
 from services.recovery.core.model.verification import MAX_KEYS, Chunk, TableCursor, TableResult
-from services.recovery.core.servers.inventory import Table
 from services.recovery.ports import ComparisonWaits
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

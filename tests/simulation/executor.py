@@ -9,11 +9,11 @@ from datetime import timedelta
 from typing import Any, Final
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.binary_logs import LogFile
-from services.recovery.core.servers.commit_times import Commit
-from services.recovery.core.servers.inventory import Effect, TableChange
-from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.model.servers.commit_times import Commit
+from services.recovery.core.model.servers.inventory import Effect, TableChange
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.executor import StepExecutor
 from services.recovery.execute.settings import ExecutorSettings

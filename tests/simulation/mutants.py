@@ -58,19 +58,19 @@ def _is_mariadb(scenario: Scenario) -> bool:
 _OF_THE_JUDGE: Final = (
     Mutant(
         "lossless-accepts-unknown",
-        f"{_CORE}.candidates.eligibility:check_loss",
+        f"{_CORE}.procedures.candidates.eligibility:check_loss",
         "loss.state is not LossState.PROVEN_NONE",
         "loss.state is LossState.BOUNDED",
     ),
     Mutant(
         "fence-not-required",
-        f"{_CORE}.safety.single_writer:_find_waiver_for_failed",
+        f"{_CORE}.procedures.safety.single_writer:_find_waiver_for_failed",
         "if situation.policy.fence_required:",
         "if False:",
     ),
     Mutant(
         "failover-never-starts",
-        f"{_CORE}.decision.gates:_check_actionable",
+        f"{_CORE}.rules.decision.gates:_check_actionable",
         "(finding.actionable and kind is not None)",
         "(finding.actionable and kind not in (None, RecoveryKind.DEAD_PRIMARY))",
     ),
@@ -79,43 +79,43 @@ _OF_THE_JUDGE: Final = (
 _OF_A_READER: Final = (
     Mutant(
         "required-fence-waived-for-silent-primary",
-        f"{_CORE}.safety.single_writer:_find_waiver_for_failed",
+        f"{_CORE}.procedures.safety.single_writer:_find_waiver_for_failed",
         "if situation.policy.fence_required:",
         "if situation.policy.fence_required and state not in (State.SILENT, State.UNREAD):",
     ),
     Mutant(
         "maybe-promoted-trusted-by-old-reading",
-        f"{_CORE}.safety.single_writer:_why_it_may_write",
+        f"{_CORE}.procedures.safety.single_writer:_why_it_may_write",
         "in situation.maybe_promoted:",
         "in situation.maybe_promoted and not member.read_only:",
     ),
     Mutant(
         "replica-wait-counted-from-failure-only",
-        f"{_CORE}.safety.no_avoidable_loss:why_wait_for_replicas",
+        f"{_CORE}.procedures.safety.no_avoidable_loss:why_wait_for_replicas",
         "max(failure_time, start_time(candidate) or failure_time)",
         "failure_time",
     ),
     Mutant(
         "semi-sync-quorum-off-by-one",
-        f"{_CORE}.safety.loss:_bound_by_fence_or_semi_sync",
+        f"{_CORE}.procedures.safety.loss:_bound_by_fence_or_semi_sync",
         "unread_count >= wait_count",
         "unread_count > wait_count",
     ),
     Mutant(
         "restarted-acknowledger-counts-as-read",
-        f"{_CORE}.safety.loss:_has_all_it_acknowledged",
+        f"{_CORE}.procedures.safety.loss:_has_all_it_acknowledged",
         "_has_kept_running(replica, failed, now)",
         "replica.reading.last_check_valid",
     ),
     Mutant(
         "bounded-rule-accepts-unknown-loss",
-        f"{_CORE}.candidates.eligibility:check_loss",
+        f"{_CORE}.procedures.candidates.eligibility:check_loss",
         "is LossState.UNKNOWN:",
         "is LossState.UNKNOWN and loss.gtid_set:",
     ),
     Mutant(
         "fence-ends-semi-sync-wait-first",
-        f"{_CORE}.steps.fence:fence_operations",
+        f"{_CORE}.model.steps.fence:fence_operations",
         "SetOfflineMode(True), SetReadOnly(True), KillSessions(), SetSemiSync(source=False)",
         "SetSemiSync(source=False), SetOfflineMode(True), SetReadOnly(True), KillSessions()",
     ),
@@ -127,38 +127,38 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "unanswered-fence-counts-as-done",
-        f"{_CORE}.cluster.situation:Situation.is_fenced",
+        f"{_CORE}.model.cluster.situation:Situation.is_fenced",
         "and self.fence.done",
         "and (self.fence.done or not (self.fence.dead or isinstance(self.fence, FenceResult)))",
     ),
     Mutant(
         "observers-gate-skips-failovers",
-        f"{_CORE}.decision.registry_gates:check_observers",
+        f"{_CORE}.rules.decision.registry_gates:check_observers",
         "if not finding.actionable:",
         "if not finding.actionable or finding.procedure is None:",
     ),
     Mutant(
         "any-recovery-counts-as-flapping",
-        f"{_CORE}.decision.earlier_recoveries:check_cooldown",
+        f"{_CORE}.rules.decision.earlier_recoveries:check_cooldown",
         "recovery.starts_cooldown\n",
         "(recovery.starts_cooldown or recovery.successor == finding.instance)\n",
     ),
     Mutant(
         "back-off-blocks-other-procedures",
-        f"{_CORE}.decision.earlier_recoveries:check_back_off",
+        f"{_CORE}.rules.decision.earlier_recoveries:check_back_off",
         "member.failed_kind is finding.recovery",
         "member.failed_kind is not None",
     ),
     Mutant(
         "hold-overrides-lost-lease",
-        f"{_CORE}.engine.lease:why_statement_refused",
+        f"{_CORE}.procedures.engine.lease:why_statement_refused",
         "    loss_reason = why_lease_lost(",
         "    if hold_until_ns is not None and now_ns + timeout_ns < hold_until_ns:\n"
         '        return ""\n    loss_reason = why_lease_lost(',
     ),
     Mutant(
         "failover-apply-ignores-progress",
-        f"{_CORE}.steps.applier:ApplierCommand.begin",
+        f"{_CORE}.model.steps.applier:ApplierCommand.begin",
         "catch_up_timeout is None and",
         "catch_up_timeout is not None and",
     ),
@@ -173,17 +173,19 @@ _OF_A_READER: Final = (
 _OF_A_SECOND_READER: Final = (
     Mutant(
         "replica-wait-starts-too-early",
-        f"{_CORE}.safety.no_avoidable_loss:why_wait_for_replicas",
+        f"{_CORE}.procedures.safety.no_avoidable_loss:why_wait_for_replicas",
         "max(failure_time,",
         "min(failure_time,",
     ),
     Mutant(
         "restart-of-replica-ignored",
-        f"{_CORE}.safety.loss:_has_kept_running",
+        f"{_CORE}.procedures.safety.loss:_has_kept_running",
         "now - failed.reading.last_seen_time",
         "timedelta()",
     ),
-    Mutant("short-timeout-proves", f"{_CORE}.safety.loss:_why_unproven", "timeout < NO_FALLBACK", "not timeout"),
+    Mutant(
+        "short-timeout-proves", f"{_CORE}.procedures.safety.loss:_why_unproven", "timeout < NO_FALLBACK", "not timeout"
+    ),
     Mutant(
         "failed-attempt-counts-as-flapping",
         f"{_CORE}.model.recovery:Recovery.starts_cooldown",
@@ -203,7 +205,7 @@ _FORMER: Final = (
     ),
     Mutant(
         "port-opens-at-read-only",
-        "services.recovery.core.servers.agents:choose_port_rule",
+        "services.recovery.core.model.servers.agents:choose_port_rule",
         " and not server.admits_writes",
         "",
         Family.RETURN_OF_PRIMARY,
@@ -254,7 +256,7 @@ _CONFIGURE: Final = "services.recovery.execute.configure"
 _WRONG_ORDERS: Final = (
     Mutant(
         "release-before-degraded",
-        f"{_CORE}.steps.command:Command.list_effects",
+        f"{_CORE}.model.steps.command:Command.list_effects",
         "step.is_first_entry and step.get_operations(Degrade)",
         "step.state is StepState.DONE and step.get_operations(Degrade)",
         Family.DEGRADATION,

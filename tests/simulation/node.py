@@ -34,8 +34,8 @@ from services.gateway.settings import GatewaySettings
 from services.recovery import assemble as recovery
 from services.recovery.__main__ import store_access
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.cluster.starts import Start
-from services.recovery.core.decision.decision import Row
+from services.recovery.core.model.cluster.starts import Start
+from services.recovery.core.rules.decision.decision import Row
 from services.recovery.integrations.proxysql.admin import ProxysqlAccount
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.clock import wall_clock_step

@@ -11,7 +11,7 @@ import grpc
 
 from lab.sites import SemiSync
 from services.ctl.failure import Exit
-from services.recovery.core.advice.rejoin import WORKING_PRIMARY
+from services.recovery.core.rules.advice.rejoin import WORKING_PRIMARY
 from services.shared.advice.advice import (
     Advice,
     AdviceStep,

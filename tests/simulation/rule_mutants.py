@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from _pytest.runner import runtestprotocol
 
-from services.recovery.core.cluster.member import Member
-from services.recovery.core.decision.decision import DecisionInput, Row
+from services.recovery.core.model.cluster.member import Member
+from services.recovery.core.rules.decision.decision import DecisionInput, Row
 from services.recovery.core.rules.rules import TABLES, Condition, Rule
 from tests.simulation.guard_mutants import BARE_PYTEST
 

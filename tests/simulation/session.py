@@ -11,15 +11,15 @@ from functools import lru_cache, partial
 from typing import Any, Final, TypeVar
 
 from services.discovery.core.probes.observe import parse_probe
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model import operations as op
 from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.servers.inventory import Table
+from services.recovery.core.model.servers.record import SavedFlushing
 from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
-from services.recovery.core.servers.inventory import Table
-from services.recovery.core.servers.record import SavedFlushing
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.execute import session as port
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.session import Ahead

@@ -16,10 +16,10 @@ from lab.topology import InstanceSpec
 from services.consensus.core.state.journal import MAX_CLOSED
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import NO_BLOCK
-from services.recovery.core.decision.decision import Row
 from services.recovery.core.model.operations import SetOfflineMode
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.rules.decision.decision import Row
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.drift import Cause

@@ -11,7 +11,7 @@ import pytest
 
 from lab.sites import SemiSync
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.decision.decision import Row
+from services.recovery.core.rules.decision.decision import Row
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Agents
 from tests.simulation.fleet import Fleet

@@ -22,9 +22,8 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.rewinds import Rewinds
-from services.recovery.core.engine.lease import LeaseGuard, to_nanoseconds
 from services.recovery.core.model.errors import GivenUp, HoldOver
-from services.recovery.core.servers.agents import (
+from services.recovery.core.model.servers.agents import (
     AgentFailed,
     AgentRefused,
     LogOffer,
@@ -33,10 +32,11 @@ from services.recovery.core.servers.agents import (
     choose_port_rule,
     get_primary_host,
 )
-from services.recovery.core.servers.copies import (
+from services.recovery.core.model.servers.copies import (
     CopyHost,
 )
-from services.recovery.core.servers.option_files import OptionFile
+from services.recovery.core.model.servers.option_files import OptionFile
+from services.recovery.core.procedures.engine.lease import LeaseGuard, to_nanoseconds
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.mapping import duration_to_proto, enum_mapping
 from services.shared.mysql.option_file import permitted

@@ -10,7 +10,7 @@ from primacy.recovery.v1 import cluster_pb2 as pb
 from primacy.recovery.v1 import cluster_pb2_grpc
 
 from services.recovery.controller.declarations import Declarations, Outcome, ReleaseTerms
-from services.recovery.core.servers.record import Pause
+from services.recovery.core.model.servers.record import Pause
 from services.recovery.messages.convert import roles_to_proto, standby_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.shared.mysql.gtid import abbreviated

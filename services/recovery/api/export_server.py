@@ -15,7 +15,7 @@ from primacy.recovery.v1 import export_pb2 as pb
 from primacy.recovery.v1 import export_pb2_grpc as pb_grpc
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.servers.agents import SAVED_TAIL, AgentFailed, format_tail_export_command
+from services.recovery.core.model.servers.agents import SAVED_TAIL, AgentFailed, format_tail_export_command
 from services.recovery.export.errors import ExportFailed, as_export_failure
 from services.recovery.export.files import export_to_directory, saved_export
 from services.recovery.ports import Agents

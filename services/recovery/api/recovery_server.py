@@ -25,11 +25,11 @@ from primacy.recovery.v1 import topology_pb2_grpc as topology_pb_grpc
 from services.recovery.clients.routers import RouterChecks
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.requests import Requests
-from services.recovery.core.decision.attempts import Attempt
 from services.recovery.core.model import errors
 from services.recovery.core.model.change import ChangeRefused
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.rules.decision.attempts import Attempt
 from services.recovery.export.errors import ExportFailed, ExportUnknown
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.integrations.notifications.messages import Target

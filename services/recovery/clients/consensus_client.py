@@ -20,18 +20,18 @@ from primacy.consensus.v1 import (
     state_pb2_grpc,
 )
 
-from services.recovery.core.decision.gates import parse_consensus_refusal
-from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.errors import (
     AntiFlapping,
     RecoveryOpen,
     RecoveryUnknown,
 )
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery, RecoverySelection
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.model.step import Step
+from services.recovery.core.procedures.engine.lease import LeaseState
+from services.recovery.core.procedures.safety.closed_writes import get_requested_closure, opens_writes
 from services.recovery.core.procedures.switchover import get_client_wait
-from services.recovery.core.safety.closed_writes import get_requested_closure, opens_writes
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord, RecordUpdate
+from services.recovery.core.rules.decision.gates import parse_consensus_refusal
 from services.recovery.messages.convert import (
     closure_to_proto,
     lease_from_proto,

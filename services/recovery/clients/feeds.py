@@ -27,7 +27,7 @@ from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.controller.state import NodeState, is_primary_failure
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import JournalRecord
-from services.recovery.core.servers.positions import get_executed
+from services.recovery.core.model.servers.positions import get_executed
 from services.recovery.messages.convert import (
     judged_in,
     leadership_from_proto,

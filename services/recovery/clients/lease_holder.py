@@ -33,7 +33,7 @@ from services.recovery.clients.consensus_client import (
     keep_alive_message,
     lease_told,
 )
-from services.recovery.core.engine.lease import MARGIN_NS, LeaseGuard, LeaseState
+from services.recovery.core.procedures.engine.lease import MARGIN_NS, LeaseGuard, LeaseState
 from services.recovery.ports import LeaseRefused
 from services.shared.runtime.clock import until_tick_s
 from services.shared.runtime.rpc.grpc_client import end_if_cancelled

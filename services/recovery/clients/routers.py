@@ -20,13 +20,13 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.clients.nodes import GroupWatch, Haproxies, hook_problems
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.errors import RouterUnknown, WorkRefused
 from services.recovery.core.model.hooks import Hooks, list_hooks_after, list_parallel_hooks
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.model.step import RecoveryKind, StepState
-from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.steps.publish import RouteResult
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.model.steps.publish import RouteResult
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.health.agents import find_address_problems, find_immovable_addresses
 from services.recovery.health.routers import find_route_refusals, find_unreachable_routers, list_route_times
 from services.recovery.ports import RouterPort

@@ -17,21 +17,21 @@ from primacy.recovery.v1.agent_pb2 import CopyOrder, CopyStatus
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.with_agents import await_agent
-from services.recovery.core.cluster.situation import instance_of
-from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.model.cluster.situation import instance_of
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.servers.agents import AgentFailed, AgentRefused
-from services.recovery.core.servers.copies import (
+from services.recovery.core.model.servers.agents import AgentFailed, AgentRefused
+from services.recovery.core.model.servers.copies import (
     BY_AGENTS,
     format_copy_progress,
     list_earlier_primaries_gtids,
     split_gtid_list,
     why_agents_cannot_copy,
 )
-from services.recovery.core.servers.replicate_from import choose_source_endpoint
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.rebuild import MAX_RESTART_S, CopyCommand, build_skipped_copy_result
+from services.recovery.core.model.servers.replicate_from import choose_source_endpoint
+from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.rebuild import MAX_RESTART_S, CopyCommand, build_skipped_copy_result
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.ports import Agents
 from services.shared.mapping import duration_to_proto
 from services.shared.runtime.clock import monotonic_s

@@ -9,14 +9,14 @@ from typing import Final
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.binary_logs import LogDisk
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.cluster.situation import instance_of
 from services.recovery.core.model.step import StepState
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.preflight import BacklogCommand, DiskResult
 from services.recovery.core.procedures.batches import count_batch_files
-from services.recovery.core.safety.binary_logs import find_backlog, sum_sizes
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.preflight import BacklogCommand, DiskResult
+from services.recovery.core.procedures.safety.binary_logs import find_backlog, sum_sizes
 from services.shared.runtime.config.values import size_text
 
 REPORT_S: Final = 3.0

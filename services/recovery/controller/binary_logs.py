@@ -1,4 +1,4 @@
-"""Watches the size of binary logs, and requests the purges of the policy; see `core/safety/binary_logs.py`.
+"""Watches the size of binary logs, and requests the purges of the policy; see `core/procedures/safety/binary_logs.py`.
 
 Every node lists the logs of a server that has the policy or a low disk, for its health report. Only the leader purges.
 A server is listed when its disk usage or its current file changes, and otherwise rarely.
@@ -22,7 +22,7 @@ from services.recovery.core.model.binary_logs import LogDisk, LogFile, LogUsage
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.operations import PurgeBinaryLogs
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.safety.binary_logs import (
+from services.recovery.core.procedures.safety.binary_logs import (
     LOW_PERCENT,
     REACTION_S,
     choose_purge,

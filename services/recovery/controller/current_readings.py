@@ -11,9 +11,9 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Final
 
-from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.steps.freeze import is_reading_current
+from services.recovery.core.model.steps.freeze import is_reading_current
 from services.recovery.ports import Executor
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

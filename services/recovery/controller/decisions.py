@@ -12,24 +12,24 @@ from typing import Final
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import ClusterCache
-from services.recovery.core.advice.advise import advise_problem
-from services.recovery.core.advice.problem import Problem
-from services.recovery.core.advice.rejoin import list_rejoining_servers
-from services.recovery.core.cluster.situation import as_read_before_primary, as_read_bottom_up, instance_of
-from services.recovery.core.cluster.starts import Start
-from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
-from services.recovery.core.decision.directory import mark_passive_co_primary
-from services.recovery.core.decision.gates import list_gate_states, select_gates
-from services.recovery.core.decision.registry_gates import GateContext
-from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.model.cluster.situation import as_read_before_primary, as_read_bottom_up, instance_of
+from services.recovery.core.model.cluster.starts import Start
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.plan import Plan, PlanRefusal
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.engine.dry_run import plan
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.side_effects import SideEffects
+from services.recovery.core.rules.advice.advise import advise_problem
+from services.recovery.core.rules.advice.problem import Problem
+from services.recovery.core.rules.advice.rejoin import list_rejoining_servers
 from services.recovery.core.rules.decide import build_first_members, decide
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord
+from services.recovery.core.rules.decision.decision import Action, Decision, DecisionInput, Row, Wait
+from services.recovery.core.rules.decision.directory import mark_passive_co_primary
+from services.recovery.core.rules.decision.gates import list_gate_states, select_gates
+from services.recovery.core.rules.decision.registry_gates import GateContext
 from services.shared.advice.advice import Advice
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

@@ -1,6 +1,6 @@
 """Handles operators' commands that change a cluster's stored record, such as pause, adopt, split and forget.
 
-The checks are in `core/decision/declarations.py`.
+The checks are in `core/rules/decision/declarations.py`.
 """
 
 from __future__ import annotations
@@ -16,21 +16,26 @@ from typing import Final, NamedTuple, TypeVar
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.new_recoveries import adoption
 from services.recovery.controller.recoveries import is_short_change
-from services.recovery.core.cluster.situation import instance_of
-from services.recovery.core.decision import declarations, standby_declarations
-from services.recovery.core.decision.declarations import Declaration
-from services.recovery.core.decision.standbys import Standby, describe_standbys, find_roots, list_subcluster_servers
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.cluster.situation import instance_of
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, Pause, RecordUpdate
 from services.recovery.core.procedures.changes.release import (
     describe_option_file,
     describe_remaining_settings,
     undo_option_file_operations,
     undo_settings_operations,
 )
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord, Pause, RecordUpdate
+from services.recovery.core.rules.decision import declarations, standby_declarations
+from services.recovery.core.rules.decision.declarations import Declaration
+from services.recovery.core.rules.decision.standbys import (
+    Standby,
+    describe_standbys,
+    find_roots,
+    list_subcluster_servers,
+)
 from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
 from services.shared.group_version import GroupVersion
 from services.shared.registry.items import moment

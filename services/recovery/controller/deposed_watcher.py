@@ -20,12 +20,12 @@ from types import TracebackType
 from typing import Final, Self
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import Step, StepKind
-from services.recovery.core.safety.rewind import why_no_rewind
-from services.recovery.core.servers.record import ClusterRecord
-from services.recovery.core.steps.fence import lock_out_step
+from services.recovery.core.model.steps.fence import lock_out_step
+from services.recovery.core.procedures.engine.lease import LeaseGuard
+from services.recovery.core.procedures.safety.rewind import why_no_rewind
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -13,10 +13,10 @@ from datetime import timedelta
 from typing import Final, NoReturn
 
 from services.recovery.controller.node import RecoveryNode, await_valid_lease
-from services.recovery.core.decision.detections import Detections, build_detection_call
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.hooks import Hook, HookOutcome, HookPoint
+from services.recovery.core.rules.decision.detections import Detections, build_detection_call
 from services.shared.runtime.clock import utc_now
 
 log = logging.getLogger(__name__)

@@ -19,20 +19,20 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 from services.recovery.controller.current_readings import with_configuration
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
-from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.recovery import PREEMPTED_BY
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import StepKind
+from services.recovery.core.model.steps.configure import record_degradation_step
 from services.recovery.core.procedures.reconcile import must_reconcile_before_copy, plan_reconcile
-from services.recovery.core.safety.default_durability import list_needed_tasks, with_default_on_trial
-from services.recovery.core.safety.degradation import find_replicas_in_service, why_interrupted
-from services.recovery.core.safety.durability import (
+from services.recovery.core.procedures.safety.default_durability import list_needed_tasks, with_default_on_trial
+from services.recovery.core.procedures.safety.degradation import find_replicas_in_service, why_interrupted
+from services.recovery.core.procedures.safety.durability import (
     build_durability_state,
     find_absent_acknowledgers,
     has_restarted_or_changed_role,
     is_provisional,
 )
-from services.recovery.core.servers.record import ClusterRecord
-from services.recovery.core.steps.configure import record_degradation_step
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.durability import are_commits_waiting, why_not_in_force
 from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now

@@ -1,6 +1,6 @@
 """Reads the errant transactions of replicas, and injects empty transactions for those that change no data.
 
-The rules are in `core/cluster/errant.py`.
+The rules are in `core/model/cluster/errant.py`.
 """
 
 from __future__ import annotations
@@ -11,13 +11,13 @@ from dataclasses import replace
 from typing import Final, NoReturn
 
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.cluster.errant import (
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.cluster.errant import (
     ErrantContent,
     can_inject_on_primary,
     has_only_harmless_errant,
     should_read_errant_gtids,
 )
-from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DomainError
 from services.shared.topology.instance import Instance

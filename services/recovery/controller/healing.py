@@ -1,4 +1,4 @@
-"""Ends the failover cooldown of clusters that are healthy again; the rule is in `core/decision/healing.py`."""
+"""Ends the failover cooldown of clusters that are healthy again; the rule is in `core/rules/decision/healing.py`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Final, NoReturn
 
 from services.recovery.controller.healthy_time import healthy_since
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.decision.healing import HEALED_REASON, find_healed_promotions
 from services.recovery.core.model.recovery import RecoverySelection
+from services.recovery.core.rules.decision.healing import HEALED_REASON, find_healed_promotions
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DomainError
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.model.servers.record import ClusterRecord
 
 _OF_ABSENCE: Final = (Condition.TYPE_MONITORED, Condition.TYPE_REPLICATING)
 

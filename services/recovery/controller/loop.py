@@ -28,22 +28,22 @@ from services.recovery.controller.policy import OperatorActions
 from services.recovery.controller.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
 from services.recovery.controller.requests import Requests
 from services.recovery.controller.state import RecoveryQueries
-from services.recovery.core.decision.attempts import Attempt, Attempts
-from services.recovery.core.decision.decision import Decision, Row, Wait
-from services.recovery.core.decision.directory import (
+from services.recovery.core.model.finding import BlockedFinding, Finding, GateState
+from services.recovery.core.model.recovery import PREEMPTED_BY
+from services.recovery.core.model.servers.record import ClusterRecord
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.rules.decision.attempts import Attempt, Attempts
+from services.recovery.core.rules.decision.decision import Decision, Row, Wait
+from services.recovery.core.rules.decision.directory import (
     UnpublishedNotes,
     count_unpublished_by_reason,
 )
-from services.recovery.core.decision.earlier_recoveries import (
+from services.recovery.core.rules.decision.earlier_recoveries import (
     would_promote,
 )
-from services.recovery.core.decision.gates import list_closed_gates, list_passed_gates, select_gates
-from services.recovery.core.decision.notes import build_publication_notes
-from services.recovery.core.decision.registry_gates import Closed, GateContext
-from services.recovery.core.model.finding import BlockedFinding, Finding, GateState
-from services.recovery.core.model.recovery import PREEMPTED_BY
-from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.rules.decision.gates import list_closed_gates, list_passed_gates, select_gates
+from services.recovery.core.rules.decision.notes import build_publication_notes
+from services.recovery.core.rules.decision.registry_gates import Closed, GateContext
 from services.shared.registry.observers import Observation
 from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now
 from services.shared.runtime.system import new_uuid

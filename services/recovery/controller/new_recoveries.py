@@ -8,14 +8,14 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.decision.decision import Action, Row
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.outage import estimate_failure_time
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.rules.decision.decision import Action, Row
 from services.shared.group_version import GroupVersion
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid

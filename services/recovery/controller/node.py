@@ -15,12 +15,12 @@ from primacy.consensus.v1.registry_pb2 import Downtime
 from services.recovery.controller.audit import Audit
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.engine.lease import MAX_EXTENSION_WAIT_NS, LeaseGuard
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.errors import LeaseLost, RequestRefused
 from services.recovery.core.model.recovery import AUTOMATIC
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
+from services.recovery.core.procedures.engine.lease import MAX_EXTENSION_WAIT_NS, LeaseGuard
 from services.recovery.ports import (
     Agents,
     Consensus,

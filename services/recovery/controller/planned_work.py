@@ -24,6 +24,8 @@ from services.recovery.core.model.change import ChangeKind, ChangeRefused, Chang
 from services.recovery.core.model.errors import ObserveOnly, PlanRefused, RecoveryOpen, WorkRefused
 from services.recovery.core.model.planned_work import DrainedServer, Drill, PlannedWork, Roll
 from services.recovery.core.model.recovery import Precondition, Recovery, RecoveryOptions
+from services.recovery.core.model.servers.inventory import describe_restart_risk
+from services.recovery.core.model.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.planned_work import drains, roll
@@ -39,8 +41,6 @@ from services.recovery.core.procedures.planned_work.moves import (
     Switchover,
     Waiting,
 )
-from services.recovery.core.servers.inventory import describe_restart_risk
-from services.recovery.core.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.ports import (
     AdminLogin,
     Admission,

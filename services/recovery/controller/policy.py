@@ -16,17 +16,17 @@ from typing import Final
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.decision.registry_gates import (
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.errors import ObserveOnly
+from services.recovery.core.model.plan import Plan
+from services.recovery.core.model.recovery import RecoverySelection
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind
+from services.recovery.core.rules.decision.registry_gates import (
     CircuitBreaker,
     advise_allowing_changes,
     is_allowed_by_mode,
     parse_circuit_breaker,
 )
-from services.recovery.core.model.errors import ObserveOnly
-from services.recovery.core.model.plan import Plan
-from services.recovery.core.model.recovery import RecoverySelection
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind
 from services.recovery.ports import Consensus
 from services.shared.registry.items import Registry, Scope, author
 from services.shared.registry.policy import (

@@ -18,9 +18,6 @@ from typing import Any, Final, Self
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.runner import RecoveryRunner
-from services.recovery.core.decision.registry_gates import describe_policy
-from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.binary_logs import RunningCopy
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, RecoveryForbidden, RecoveryOpen
@@ -33,10 +30,13 @@ from services.recovery.core.model.recovery import (
     RecoveryOptions,
     derive_trace_ids,
 )
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.procedures.engine.lease import LeaseGuard
+from services.recovery.core.procedures.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.procedures.promotion import enable_wait_before_publication
 from services.recovery.core.procedures.side_effects import SideEffects
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord
+from services.recovery.core.rules.decision.registry_gates import describe_policy
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Mode

@@ -32,10 +32,6 @@ from services.recovery.controller.new_recoveries import (
 )
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import HOUSEKEEPING_S, Recoveries
-from services.recovery.core.cluster.situation import Situation, find_dead_intermediates, find_descendants
-from services.recovery.core.decision.directory import find_primary_to_replace, mark_passive_co_primary, why_superseded
-from services.recovery.core.decision.standbys import choose_standby_successor
-from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import (
     ChangeKind,
@@ -45,6 +41,7 @@ from services.recovery.core.model.change import (
     ChangeRequest,
     Refused,
 )
+from services.recovery.core.model.cluster.situation import Situation, find_dead_intermediates, find_descendants
 from services.recovery.core.model.errors import (
     LeaseLost,
     NoActionableFinding,
@@ -58,17 +55,24 @@ from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.operations import Clone, InstallSemiSync, Operation, PersistOptions
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, RecoveryOptions
+from services.recovery.core.model.servers.inventory import describe_restart_risk, why_not_cloned
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext, group_servers_to_read
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.changes.server_changes import find_transactions_to_inject
+from services.recovery.core.procedures.engine.dry_run import plan
 from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.core.procedures.reconcile import must_reconcile_before_copy
 from services.recovery.core.procedures.refusals import refuse_plan
-from services.recovery.core.safety.durability import list_failover_warnings, why_unattainable
-from services.recovery.core.safety.loss import describe_read_only_bypass
-from services.recovery.core.servers.inventory import describe_restart_risk, why_not_cloned
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.procedures.safety.durability import list_failover_warnings, why_unattainable
+from services.recovery.core.procedures.safety.loss import describe_read_only_bypass
+from services.recovery.core.rules.decision.directory import (
+    find_primary_to_replace,
+    mark_passive_co_primary,
+    why_superseded,
+)
+from services.recovery.core.rules.decision.standbys import choose_standby_successor
 from services.shared.advice.login import ROUTER_FAILING
 from services.shared.mysql.privileges import Task
 from services.shared.registry.items import Scope, author

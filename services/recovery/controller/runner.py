@@ -22,34 +22,34 @@ from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode, await_valid_lease
 from services.recovery.controller.rebuild_hook import why_hook_would_fail
 from services.recovery.controller.with_agents import WITH_AGENT, complete_fence, write_option_file
-from services.recovery.core.decision.notes import (
-    build_final_notes,
-    build_publication_notes,
-    build_purge_notes,
-    build_step_notes,
-    with_back_off,
-)
-from services.recovery.core.engine.lease import LeaseGuard, add_clock_drift_ns, to_nanoseconds
-from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
 from services.recovery.core.model.hooks import HookCall
 from services.recovery.core.model.operations import WaitForClients, WriteOptionFile
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery
-from services.recovery.core.model.step import Step, StepKind, StepState
-from services.recovery.core.safety.durability import build_state_before_step
-from services.recovery.core.servers.copies import (
+from services.recovery.core.model.servers.copies import (
     BY_AGENTS,
 )
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord
-from services.recovery.core.steps.command import Command, GuardResult, StepResult
-from services.recovery.core.steps.fence import FenceCommand
-from services.recovery.core.steps.freeze import FreezeCommand
-from services.recovery.core.steps.hook import HookCommand
-from services.recovery.core.steps.preflight import BacklogCommand
-from services.recovery.core.steps.publish import PublishResult
-from services.recovery.core.steps.rebuild import CopyByHookCommand, CopyCommand, build_skipped_copy_result
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
+from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.model.steps.fence import FenceCommand
+from services.recovery.core.model.steps.freeze import FreezeCommand
+from services.recovery.core.model.steps.hook import HookCommand
+from services.recovery.core.model.steps.preflight import BacklogCommand
+from services.recovery.core.model.steps.publish import PublishResult
+from services.recovery.core.model.steps.rebuild import CopyByHookCommand, CopyCommand, build_skipped_copy_result
+from services.recovery.core.procedures.engine.lease import LeaseGuard, add_clock_drift_ns, to_nanoseconds
+from services.recovery.core.procedures.engine.machine import Actions, RecoveryMachine
+from services.recovery.core.procedures.safety.durability import build_state_before_step
+from services.recovery.core.rules.decision.notes import (
+    build_final_notes,
+    build_publication_notes,
+    build_purge_notes,
+    build_step_notes,
+    with_back_off,
+)
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
 from services.shared.registry.items import author
 from services.shared.runtime.clock import boottime_ns, monotonic_s, utc_now

@@ -22,19 +22,19 @@ from services.recovery.controller.stored_times import (
     with_stable_journal_times,
     with_stable_registry_times,
 )
-from services.recovery.core.cluster.errant import ErrantContent
-from services.recovery.core.cluster.starts import Start
-from services.recovery.core.decision.attempts import MATCH_ALL, RecoveryFilter
 from services.recovery.core.model.binary_logs import LogUsage
+from services.recovery.core.model.cluster.errant import ErrantContent
+from services.recovery.core.model.cluster.starts import Start
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
+from services.recovery.core.model.servers.option_files import OptionFile
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, Pause
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
-from services.recovery.core.safety.degradation import compute_stall_time
-from services.recovery.core.safety.loss import choose_previous_reading, with_actual_loss
-from services.recovery.core.safety.other_groups import OtherGroup
-from services.recovery.core.servers.option_files import OptionFile
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord, Pause
+from services.recovery.core.procedures.safety.degradation import compute_stall_time
+from services.recovery.core.procedures.safety.loss import choose_previous_reading, with_actual_loss
+from services.recovery.core.procedures.safety.other_groups import OtherGroup
+from services.recovery.core.rules.decision.attempts import MATCH_ALL, RecoveryFilter
 from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now
 from services.shared.runtime.errors import ClusterUnknown, InvalidField

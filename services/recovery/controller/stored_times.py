@@ -18,9 +18,9 @@ from datetime import UTC, datetime
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState, Policy
 
-from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED
 from services.recovery.core.model.recovery import JournalRecord
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord, ServerEffect
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, ServerEffect
+from services.recovery.core.rules.decision.notes import UNTIL_ACKNOWLEDGED
 from services.shared.registry.items import Registry
 
 

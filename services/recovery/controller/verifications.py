@@ -1,4 +1,4 @@
-"""Compares the rows of replicas with the primary's, on the leader; see `core/decision/verification.py`.
+"""Compares the rows of replicas with the primary's, on the leader; see `core/rules/decision/verification.py`.
 
 Each cluster with a running verification has a task, which compares one chunk of rows after another. Replicas at the
 same chunk share one read of the primary. Results are stored in the cluster record at once. The cursor is checkpointed
@@ -18,13 +18,13 @@ from functools import partial
 from typing import Final, NamedTuple, NoReturn
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.member import Member
-from services.recovery.core.decision import verification as rules
-from services.recovery.core.decision.verification import Verifications
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.errors import WorkRefused
+from services.recovery.core.model.servers.inventory import Table
 from services.recovery.core.model.verification import Chunk, TableCursor, Verification
-from services.recovery.core.servers.inventory import Table
+from services.recovery.core.rules.decision import verification as rules
+from services.recovery.core.rules.decision.verification import Verifications
 from services.recovery.ports import (
     ClusterStore,
     ComparisonFailed,

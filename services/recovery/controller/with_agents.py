@@ -13,21 +13,21 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final
 
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.operations import WriteOptionFile
 from services.recovery.core.model.recovery import RecoveryOptions
-from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.agents import (
+from services.recovery.core.model.servers.agents import (
     AgentFailed,
     AgentRefused,
     find_search_start,
     format_tail_export_command,
 )
-from services.recovery.core.servers.positions import find_own_transactions, get_executed, union
-from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.steps.fence import FenceCommand, FenceResult
-from services.recovery.core.steps.rescue import RescueCommand, RescueResult
-from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, RewindCommand, RowsResult
+from services.recovery.core.model.servers.positions import find_own_transactions, get_executed, union
+from services.recovery.core.model.step import StepState
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.model.steps.fence import FenceCommand, FenceResult
+from services.recovery.core.model.steps.rescue import RescueCommand, RescueResult
+from services.recovery.core.model.steps.rewind import CheckRowsCommand, KillCommand, RewindCommand, RowsResult
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.ports import Agents, Executor
 from services.shared.mysql.extra_transactions import Same
 from services.shared.mysql.gtid import GtidFormatError

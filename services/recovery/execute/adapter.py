@@ -8,8 +8,8 @@ from datetime import timedelta
 from typing import Any, Protocol
 
 from services.recovery.core.model.binary_logs import LogFile
-from services.recovery.core.servers.commit_times import Commit
-from services.recovery.core.servers.inventory import TableChange
+from services.recovery.core.model.servers.commit_times import Commit
+from services.recovery.core.model.servers.inventory import TableChange
 from services.recovery.execute.session import Session
 from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.files import Export

@@ -25,8 +25,7 @@ from services.recovery.core.model import sequences
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.operations import ChangeSource, SetSemiSync
 from services.recovery.core.model.recovery import PromotionPosition
-from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.servers.positions import (
+from services.recovery.core.model.servers.positions import (
     find_channel,
     get_executed,
     get_received_position,
@@ -36,8 +35,9 @@ from services.recovery.core.servers.positions import (
     subtract,
     uses_file_position,
 )
-from services.recovery.core.steps.applier import ApplierCommand, ApplierResult, SlowApplierResult
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.model.steps.applier import ApplierCommand, ApplierResult, SlowApplierResult
+from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.channels import change_to_address, why_not_applying
 from services.recovery.execute.waiting import ProgressDeadline, pauses
 from services.recovery.execute.work import AnyWork, StepFailed, Work, end_application_sessions, kill_and_wait

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.servers.positions import (
+from services.recovery.core.model.servers.positions import (
     find_channel,
     get_executed,
     get_received,
@@ -14,8 +14,8 @@ from services.recovery.core.servers.positions import (
     subtract,
     uses_file_position,
 )
-from services.recovery.core.steps.apply import ApplyCommand
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.steps.apply import ApplyCommand
+from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.applier import (
     ApplierWatch,
     at_promotion_position,

@@ -18,12 +18,12 @@ from services.recovery.core.model.operations import (
     SetSemiSync,
     StartReplica,
 )
+from services.recovery.core.model.servers.positions import find_channel, get_received
+from services.recovery.core.model.servers.replicate_from import get_configured_delay, with_tls_if_offered
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.servers.positions import find_channel, get_received
-from services.recovery.core.servers.replicate_from import get_configured_delay, with_tls_if_offered
-from services.recovery.core.steps.attach import AttachCommand, ChannelCommand, attach_operations
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.steps.attach import AttachCommand, ChannelCommand, attach_operations
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import disable_wait
 from services.recovery.execute.channels import has_executed, rejoin_remedy, thread_errors

@@ -18,8 +18,8 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.block import AwaitWritesCommand, AwaitWritesResult, BlockCommand, BlockResult
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.steps.block import AwaitWritesCommand, AwaitWritesResult, BlockCommand, BlockResult
+from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.catch_up import why_behind
 from services.recovery.execute.client_drain import (
     await_long_writes,

@@ -12,17 +12,17 @@ from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core.model.operations import StartReplica
-from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.positions import (
+from services.recovery.core.model.servers.positions import (
     find_channel,
     get_executed,
     has_applied_relay_log,
     subtract,
     uses_file_position,
 )
-from services.recovery.core.steps.applier import ApplierResult
-from services.recovery.core.steps.catch_up import CatchUpCommand
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.step import StepState
+from services.recovery.core.model.steps.applier import ApplierResult
+from services.recovery.core.model.steps.catch_up import CatchUpCommand
+from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.applier import (
     ApplierWatch,
     at_promotion_position,

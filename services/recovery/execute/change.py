@@ -16,7 +16,7 @@ from services.recovery.core.model.operations import (
     find_channel_by_name,
 )
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.client_drain import drain_readers
 from services.recovery.execute.configure import configure
 from services.recovery.execute.interpreter import interpret

@@ -10,8 +10,8 @@ from typing import Final
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import ChangeSource, SetNetTimeout, StartReplica
-from services.recovery.core.servers.positions import find_channel, get_executed, has_applied_relay_log, subtract
-from services.recovery.core.servers.replicate_from import UNKNOWN_HOST_ERROR, choose_source_endpoint
+from services.recovery.core.model.servers.positions import find_channel, get_executed, has_applied_relay_log, subtract
+from services.recovery.core.model.servers.replicate_from import UNKNOWN_HOST_ERROR, choose_source_endpoint
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.advice.login import refused_login_remedy

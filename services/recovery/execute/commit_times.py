@@ -1,4 +1,4 @@
-"""Finds the position for a change of source by commit times; see `core/servers/commit_times.py`. Runs in a thread."""
+"""Finds the position for a change of source by commit times; see `servers/commit_times.py`. Runs in a thread."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from itertools import islice
 from typing import Final
 
 from services.recovery.core.model.operations import ChangeSource, Operation
-from services.recovery.core.safety.loss import flushes_each_commit
-from services.recovery.core.servers.commit_times import (
+from services.recovery.core.model.servers.commit_times import (
     ANCHOR_LENGTH,
     NoMatch,
     SourceBehind,
     find_continuation,
     why_log_unusable,
 )
+from services.recovery.core.procedures.safety.loss import flushes_each_commit
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, describe, is_applying
 from services.shared.mysql.errors import MysqlError

@@ -23,10 +23,10 @@ from services.recovery.core.model.operations import (
     TimeCommits,
     find_started_threads,
 )
+from services.recovery.core.model.servers.positions import has_applied_relay_log, has_received
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.core.servers.positions import has_applied_relay_log, has_received
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.interpreter import await_replicating
 from services.recovery.execute.received_commits import end_waits_of_received_commits

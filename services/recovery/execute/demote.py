@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from services.recovery.core.model.operations import ChangeSource
-from services.recovery.core.servers.positions import find_channel
-from services.recovery.core.servers.replicate_from import with_tls_if_offered
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.servers.positions import find_channel
+from services.recovery.core.model.servers.replicate_from import with_tls_if_offered
+from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.interpreter import copied_channel
 from services.recovery.execute.work import AnyWork
 

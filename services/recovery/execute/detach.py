@@ -7,9 +7,13 @@ from typing import Final
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import ChangeSource, EnableEvent
-from services.recovery.core.servers.positions import build_salvage_statements, describe_kept_relay_log, find_channel
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.detach import detach_operations
+from services.recovery.core.model.servers.positions import (
+    build_salvage_statements,
+    describe_kept_relay_log,
+    find_channel,
+)
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.detach import detach_operations
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.promote import send_events
 from services.recovery.execute.work import AnyWork, StepFailed

@@ -20,34 +20,32 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final, TypeVar
 
-from services.recovery.core.cluster.situation import as_unreachable
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.cluster.situation import as_unreachable
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.operations import Wait
+from services.recovery.core.model.servers.inventory import Table
+from services.recovery.core.model.servers.positions import uses_file_position
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.procedures.changes.context import ServerDetails
-from services.recovery.core.servers.inventory import Table
-from services.recovery.core.servers.positions import uses_file_position
-from services.recovery.core.steps.applier import ApplierCommand
-from services.recovery.core.steps.apply import ApplyCommand
-from services.recovery.core.steps.attach import AttachCommand
-from services.recovery.core.steps.block import AwaitWritesCommand, BlockCommand
-from services.recovery.core.steps.catch_up import CatchUpCommand
-from services.recovery.core.steps.change import ChangeCommand, UndoCommand
-from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.steps.configure import ConfigureCommand, SemiSyncCommand
-from services.recovery.core.steps.demote import DemoteCommand
-from services.recovery.core.steps.detach import DetachCommand
-from services.recovery.core.steps.fence import FenceCommand, FenceResult
-from services.recovery.core.steps.freeze import FreezeCommand
-from services.recovery.core.steps.log_in import LogInCommand
-from services.recovery.core.steps.preflight import PreflightCommand
-from services.recovery.core.steps.promote import PromoteCommand
-from services.recovery.core.steps.read_only import MakeReadOnlyCommand, MakeWritableCommand
-from services.recovery.core.steps.rebuild import (
+from services.recovery.core.model.steps.applier import ApplierCommand
+from services.recovery.core.model.steps.apply import ApplyCommand
+from services.recovery.core.model.steps.attach import AttachCommand
+from services.recovery.core.model.steps.block import AwaitWritesCommand, BlockCommand
+from services.recovery.core.model.steps.catch_up import CatchUpCommand
+from services.recovery.core.model.steps.change import ChangeCommand, UndoCommand
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.model.steps.configure import ConfigureCommand, SemiSyncCommand
+from services.recovery.core.model.steps.demote import DemoteCommand
+from services.recovery.core.model.steps.detach import DetachCommand
+from services.recovery.core.model.steps.fence import FenceCommand, FenceResult
+from services.recovery.core.model.steps.freeze import FreezeCommand
+from services.recovery.core.model.steps.log_in import LogInCommand
+from services.recovery.core.model.steps.preflight import PreflightCommand
+from services.recovery.core.model.steps.promote import PromoteCommand
+from services.recovery.core.model.steps.read_only import MakeReadOnlyCommand, MakeWritableCommand
+from services.recovery.core.model.steps.rebuild import (
     CompareCommand,
     CopyCommand,
     DataCommand,
@@ -55,14 +53,16 @@ from services.recovery.core.steps.rebuild import (
     InventoryCommand,
     PrepareCommand,
 )
-from services.recovery.core.steps.reconnect import ReconnectCommand
-from services.recovery.core.steps.repoint import RepointCommand
-from services.recovery.core.steps.rescue import EndRescueCommand, RescueCommand
-from services.recovery.core.steps.restore import RestoreCommand
-from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand
-from services.recovery.core.steps.suspend import SuspendCommand
-from services.recovery.core.steps.upstream import UpstreamCommand
-from services.recovery.core.steps.verify import VerifyCommand
+from services.recovery.core.model.steps.reconnect import ReconnectCommand
+from services.recovery.core.model.steps.repoint import RepointCommand
+from services.recovery.core.model.steps.rescue import EndRescueCommand, RescueCommand
+from services.recovery.core.model.steps.restore import RestoreCommand
+from services.recovery.core.model.steps.rewind import CheckRowsCommand, KillCommand
+from services.recovery.core.model.steps.suspend import SuspendCommand
+from services.recovery.core.model.steps.upstream import UpstreamCommand
+from services.recovery.core.model.steps.verify import VerifyCommand
+from services.recovery.core.procedures.changes.context import ServerDetails
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.execute.adapter import Adapter, Threads
 from services.recovery.execute.apply import apply
 from services.recovery.execute.attach import attach

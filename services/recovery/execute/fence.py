@@ -39,8 +39,8 @@ from services.recovery.core.model.operations import (
     SetSemiSync,
 )
 from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_operations
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.fence import FenceCommand, FenceResult, fence_operations
 from services.recovery.execute.privileged_clients import (
     WATCH,
     StillWritten,

@@ -12,16 +12,16 @@ from typing import Final
 
 from services.recovery.core.model.operations import Operation
 from services.recovery.core.model.sequences import stop_receiving
-from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.positions import (
+from services.recovery.core.model.servers.positions import (
     find_channel,
     get_received,
     get_received_position,
     has_applied_relay_log,
     uses_file_position,
 )
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.freeze import FreezeCommand
+from services.recovery.core.model.step import StepState
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.freeze import FreezeCommand
 from services.recovery.execute.applier import may_have_partial_transaction, trim_relay_log
 from services.recovery.execute.channels import receives, why_not_applying
 from services.recovery.execute.session import Ahead

@@ -40,9 +40,9 @@ from services.recovery.core.model.operations import (
     WaitForTransactions,
     find_channel_by_name,
 )
+from services.recovery.core.model.servers.positions import find_channel, has_applied_relay_log
+from services.recovery.core.model.servers.replicate_from import UNKNOWN_HOST_ERROR, describe_changed_settings
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.servers.positions import find_channel, has_applied_relay_log
-from services.recovery.core.servers.replicate_from import UNKNOWN_HOST_ERROR, describe_changed_settings
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import has_reached
 from services.recovery.execute.channels import (

@@ -6,10 +6,10 @@ from contextlib import suppress
 from dataclasses import replace
 
 from services.recovery.core.model.operations import WaitForTransactions
+from services.recovery.core.model.servers.positions import find_channel
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.positions import find_channel
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.log_in import is_visit
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.log_in import is_visit
 from services.recovery.execute.interpreter import interpret
 from services.recovery.execute.work import AnyWork, StepFailed
 from services.shared.topology.channel import ThreadState

@@ -27,8 +27,8 @@ from services.recovery.core.model.operations import (
     Threads,
 )
 from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.fence import UNNAMED_CLIENT
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.fence import UNNAMED_CLIENT
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, is_applying, keep_read_lock
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed

@@ -7,8 +7,8 @@ from typing import Final
 
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.operations import PurgeBinaryLogs
+from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.procedures.changes.purge import ON_FULL_DISK
-from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, describe
 from services.shared.mysql.errors import ServerTimeout

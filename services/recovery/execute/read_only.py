@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.change import change
 from services.recovery.execute.commits import admit_writes
 from services.recovery.execute.work import AnyWork

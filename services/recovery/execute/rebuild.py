@@ -10,14 +10,13 @@ from typing import Final
 
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
-from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.agents import format_tail_export_command
-from services.recovery.core.servers.copies import (
+from services.recovery.core.model.servers.agents import format_tail_export_command
+from services.recovery.core.model.servers.copies import (
     BY_AGENTS,
     format_copy_progress,
     why_files_unusable,
 )
-from services.recovery.core.servers.inventory import (
+from services.recovery.core.model.servers.inventory import (
     Inventory,
     Table,
     filter_unexplained,
@@ -28,8 +27,9 @@ from services.recovery.core.servers.inventory import (
     why_not_cloned,
     with_parents,
 )
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.rebuild import (
+from services.recovery.core.model.step import StepState
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.rebuild import (
     MAX_RESTART_S,
     CompareCommand,
     ExportCommand,

@@ -18,8 +18,8 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import KillStatement
-from services.recovery.core.safety.durability import is_acknowledging
-from services.recovery.core.servers.positions import get_executed, get_received, subtract_if_known
+from services.recovery.core.model.servers.positions import get_executed, get_received, subtract_if_known
+from services.recovery.core.procedures.safety.durability import is_acknowledging
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.mysql.errors import MysqlError, StatementFailed

@@ -9,10 +9,10 @@ from typing import Final
 from services.recovery.core.model import sequences
 from services.recovery.core.model.errors import GivenUp
 from services.recovery.core.model.operations import ChangeSource, StopReplica, Threads, find_started_threads
+from services.recovery.core.model.servers.positions import find_channel, has_applied_relay_log
 from services.recovery.core.model.step import STOP_PENDING, StepKind
-from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.core.servers.positions import find_channel, has_applied_relay_log
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.execute.channels import (
     change_to_address,
     do_commits_wait_for_login,

@@ -17,8 +17,7 @@ from services.recovery.core.model.operations import (
     find_started_threads,
     with_running_threads,
 )
-from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.positions import (
+from services.recovery.core.model.servers.positions import (
     find_channel,
     get_executed,
     get_received,
@@ -26,13 +25,20 @@ from services.recovery.core.servers.positions import (
     has_applied_relay_log,
     subtract_if_known,
 )
-from services.recovery.core.servers.replicate_from import (
+from services.recovery.core.model.servers.replicate_from import (
     describe_changed_settings,
     get_configured_delay,
     may_be_in_lookup,
 )
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.repoint import IN_LOOKUP, BacklogResult, ErrantResult, RepointCommand, UnfencedResult
+from services.recovery.core.model.step import StepState
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.repoint import (
+    IN_LOOKUP,
+    BacklogResult,
+    ErrantResult,
+    RepointCommand,
+    UnfencedResult,
+)
 from services.recovery.execute.applier import MIN_LONG_BACKLOG, await_position, has_reached, is_exactly_at
 from services.recovery.execute.channels import receives, thread_errors, when_applied
 from services.recovery.execute.client_drain import close_sessions

@@ -9,9 +9,9 @@ from typing import Final
 
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.operations import StartReplica, StartRescue, StopReplica, Threads
-from services.recovery.core.servers.positions import get_executed, subtract, subtract_if_known, union
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.rescue import RescueCommand
+from services.recovery.core.model.servers.positions import get_executed, subtract, subtract_if_known, union
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.rescue import RescueCommand
 from services.recovery.execute.applier import unblock_applier
 from services.recovery.execute.channels import thread_errors
 from services.recovery.execute.commits import release_read_lock

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from services.recovery.core.model.operations import ChangeSource, SetReadOnly, StartReplica
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.fence import pending_fences
 from services.recovery.execute.work import AnyWork
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, RowsResult
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.rewind import CheckRowsCommand, KillCommand, RowsResult
 from services.recovery.execute.work import Work
 from services.recovery.export.errors import ExportFailed
 from services.shared.mysql.errors import ConnectionLost, ServerTimeout, ServerUnreachable

@@ -9,7 +9,7 @@ from services.recovery.core.model.operations import (
     SetReadOnly,
 )
 from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.command import StepResult
+from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.fence import force_read_only
 from services.recovery.execute.waiting import ProgressDeadline, pauses
 from services.recovery.execute.work import AnyWork, describe

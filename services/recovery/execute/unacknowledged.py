@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from services.recovery.core.steps.fence import UnacknowledgedCount
+from services.recovery.core.model.steps.fence import UnacknowledgedCount
 from services.recovery.execute.session import Session
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import utc_now

@@ -8,10 +8,10 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import Threads, find_started_threads
+from services.recovery.core.model.servers.positions import find_channel, get_received, subtract_if_known
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
-from services.recovery.core.servers.positions import find_channel, get_received, subtract_if_known
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult
 from services.recovery.execute.channels import thread_errors
 from services.shared.mysql.extra_transactions import Has, compare, without_writer
 from services.shared.mysql.gtid import GtidSet

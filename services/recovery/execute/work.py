@@ -13,7 +13,6 @@ from datetime import timedelta
 from functools import partial
 from typing import Final, Generic, TypeVar
 
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.operations import (
     AdmitWrites,
     ChangeSource,
@@ -35,10 +34,11 @@ from services.recovery.core.model.operations import (
     Threads,
     render_sql,
 )
+from services.recovery.core.model.servers.replicate_from import choose_source_endpoint
 from services.recovery.core.model.step import STOP_PENDING, StepKind, StepState
-from services.recovery.core.servers.replicate_from import choose_source_endpoint
-from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.steps.repoint import list_replicas_with_hung_lookup
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.model.steps.repoint import list_replicas_with_hung_lookup
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.adapter import Adapter
 from services.recovery.execute.session import Ahead, Client, Session

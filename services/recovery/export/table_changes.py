@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final
 
-from services.recovery.core.servers.inventory import Effect, TableChange
+from services.recovery.core.model.servers.inventory import Effect, TableChange
 from services.recovery.export.errors import as_export_failure
 from services.recovery.export.events import Event, uncompressed
 from services.recovery.export.statements import Query

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.servers.replicate_from import get_configured_delay
+from services.recovery.core.model.servers.replicate_from import get_configured_delay
 from services.recovery.health.group import report_not_ready
 from services.shared.advice.login import ENCRYPT_PASSWORD, UNLOGGED_IF_WAITING
 from services.shared.mysql.account_hosts import LOCAL_HOSTS, admits_host

@@ -11,12 +11,12 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.model.operations import dialect_of
-from services.recovery.core.procedures.rebuild import may_use_agents, uses_clone_plugin
-from services.recovery.core.servers.agents import get_tls_profile_for_agent, why_cannot_fetch
-from services.recovery.core.servers.copies import (
+from services.recovery.core.model.servers.agents import get_tls_profile_for_agent, why_cannot_fetch
+from services.recovery.core.model.servers.copies import (
     CopyHosts,
     why_agents_cannot_copy,
 )
+from services.recovery.core.procedures.rebuild import may_use_agents, uses_clone_plugin
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.verdict import build_problem
 from services.shared.registry.policy import Policy

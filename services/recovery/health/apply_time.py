@@ -13,7 +13,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.servers.positions import find_channel, get_executed, get_unapplied, subtract_if_known
+from services.recovery.core.model.servers.positions import find_channel, get_executed, get_unapplied, subtract_if_known
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

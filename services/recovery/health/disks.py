@@ -8,11 +8,11 @@ from copy import deepcopy
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
 
-from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.model import advised
 from services.recovery.core.model.binary_logs import LogUsage
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.procedures.changes.purge import ON_FULL_DISK
-from services.recovery.core.safety.binary_logs import LOW_PERCENT, NEARLY_FULL_PERCENT
+from services.recovery.core.procedures.safety.binary_logs import LOW_PERCENT, NEARLY_FULL_PERCENT
 from services.recovery.health.agents import Reports
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.verdict import list_causes

@@ -17,8 +17,8 @@ from primacy.analysis.v1.analysis_pb2 import Condition, LostDataCenter
 from primacy.consensus.v1 import consensus_pb2
 from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 
-from services.recovery.core.decision.earlier_recoveries import CIRCUIT_BREAKER_RESET
 from services.recovery.core.model import advised
+from services.recovery.core.rules.decision.earlier_recoveries import CIRCUIT_BREAKER_RESET
 from services.recovery.health.reach import NODE_CUT_OFF
 from services.recovery.health.routers import find_uninformed_routers, find_unreachable_routers, find_update_problems
 from services.recovery.health.sentences import format_names

@@ -28,16 +28,16 @@ from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.advice.problem import Problem
-from services.recovery.core.cluster.errant import has_only_harmless_errant
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.decision.decision import Wait
-from services.recovery.core.decision.standbys import describe_standbys
+from services.recovery.core.model.cluster.errant import has_only_harmless_errant
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.model.hooks import HookPoint, list_hooks_after, list_parallel_hooks
+from services.recovery.core.model.servers.positions import get_failover_source
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.relocate import is_group_member
-from services.recovery.core.servers.positions import get_failover_source
+from services.recovery.core.rules.advice.problem import Problem
+from services.recovery.core.rules.decision.decision import Wait
+from services.recovery.core.rules.decision.standbys import describe_standbys
 from services.recovery.health import readiness
 from services.recovery.health.agents import (
     Reports,

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 
 from primacy.recovery.v1 import health_pb2 as pb
 
-from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model import advised
-from services.recovery.core.safety.startup_options import get_writable_option_file
-from services.recovery.core.servers.option_files import advise_rolling_restart
+from services.recovery.core.model.cluster.situation import Situation
+from services.recovery.core.model.servers.option_files import advise_rolling_restart
+from services.recovery.core.procedures.safety.startup_options import get_writable_option_file
 from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
 from services.shared.group_version import GroupVersion
 from services.shared.registry.items import Scope

@@ -8,9 +8,9 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.steps.fence import UNNAMED_CLIENT
+from services.recovery.core.model.steps.fence import UNNAMED_CLIENT
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED

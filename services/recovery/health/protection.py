@@ -7,12 +7,12 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model import advised
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import InstallSemiSync, TimeCommits
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepState
-from services.recovery.core.safety.default_durability import Obstacle, find_obstacle, needs_no_protection
+from services.recovery.core.procedures.safety.default_durability import Obstacle, find_obstacle, needs_no_protection
 from services.recovery.health.readiness import PRIVILEGES_MISSING
 from services.recovery.health.verdict import add_transition_time, build_problem, combine_problems, list_causes
 from services.shared.advice.advice import Advice, Cost, WaitUntil, by_hand

@@ -17,7 +17,7 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.node_report_pb2 import NodeReport, Reach
 
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.health.sentences import format_names
 from services.recovery.health.verdict import build_problem
 from services.shared.topology.instance import Instance

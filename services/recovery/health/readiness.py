@@ -12,15 +12,9 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1.node_report_pb2 import NodeReport
 
-from services.recovery.core.advice.durability import advise_relocation_for_semi_sync
-from services.recovery.core.advice.refusal import advise_refused_dry_run, why_refused
-from services.recovery.core.candidates.outcome import ReplicaSet
-from services.recovery.core.candidates.worst_case import Weakness, WeaknessKind, find_weaknesses, level_positions
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.decision.registry_gates import Closed
-from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model import advised
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.operations import (
     EnableEvent,
@@ -29,13 +23,24 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.plan import LOST_BECAUSE, Loss, LossState, Plan
 from services.recovery.core.model.planned_work import PlannedWork
+from services.recovery.core.model.servers.option_files import advise_rolling_restart
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.candidates.outcome import ReplicaSet
+from services.recovery.core.procedures.candidates.worst_case import (
+    Weakness,
+    WeaknessKind,
+    find_weaknesses,
+    level_positions,
+)
+from services.recovery.core.procedures.engine.dry_run import plan
 from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
+from services.recovery.core.procedures.safety.other_groups import END_OTHER_GROUP, OtherGroup
+from services.recovery.core.procedures.safety.startup_options import is_ended_by_restart
 from services.recovery.core.procedures.side_effects import SideEffects
-from services.recovery.core.safety.other_groups import END_OTHER_GROUP, OtherGroup
-from services.recovery.core.safety.startup_options import is_ended_by_restart
-from services.recovery.core.servers.option_files import advise_rolling_restart
+from services.recovery.core.rules.advice.durability import advise_relocation_for_semi_sync
+from services.recovery.core.rules.advice.refusal import advise_refused_dry_run, why_refused
+from services.recovery.core.rules.decision.registry_gates import Closed
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.replicas import check_for_ready_replica, find_server_problems
 from services.recovery.health.starts import check_starts

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import ReplicaVerdict
 
-from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.health.group import report_not_ready
 from services.shared.advice.advice import Advice, RunSql

@@ -1,4 +1,4 @@
-"""Reports the MariaDB servers of a strict cluster that may start writable. Pure. See `core/cluster/starts.py`."""
+"""Reports the MariaDB servers of a strict cluster that may start writable. Pure. See `core/model/cluster/starts.py`."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.starts import has_started_writable, will_start_read_only
-from services.recovery.core.safety.startup_options import get_writable_option_file
-from services.recovery.core.servers.option_files import advise_rolling_restart
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.starts import has_started_writable, will_start_read_only
+from services.recovery.core.model.servers.option_files import advise_rolling_restart
+from services.recovery.core.procedures.safety.startup_options import get_writable_option_file
 from services.recovery.health.group import report_not_ready
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.topology.instance import Instance

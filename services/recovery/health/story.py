@@ -24,17 +24,22 @@ from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2
 
-from services.recovery.core.advice.rejoin import needs_account
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.decision.healing import HEALTHY_FOR, find_healable_promotions, has_lost_nothing, is_back
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.finding import RECOVERABLE, BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
+from services.recovery.core.model.steps.repoint import list_replicas_with_hung_lookup
 from services.recovery.core.procedures.rebuild import uses_clone_plugin
-from services.recovery.core.safety.loss import with_actual_loss
-from services.recovery.core.steps.repoint import list_replicas_with_hung_lookup
+from services.recovery.core.procedures.safety.loss import with_actual_loss
+from services.recovery.core.rules.advice.rejoin import needs_account
+from services.recovery.core.rules.decision.healing import (
+    HEALTHY_FOR,
+    find_healable_promotions,
+    has_lost_nothing,
+    is_back,
+)
 from services.recovery.health.apply_time import MIN_NOTABLE_WAIT
 from services.recovery.health.protection import NOT_PROTECTED
 from services.recovery.health.readiness import RECOVERY_BLOCKED

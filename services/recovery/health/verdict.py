@@ -13,7 +13,7 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, SEVERITY_WARNING, Condition
 from primacy.recovery.v1 import health_pb2 as pb
 
-from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.health.sentences import format_names
 from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto

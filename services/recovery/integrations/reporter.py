@@ -16,13 +16,13 @@ from opentelemetry.metrics import Histogram, Meter, Observation
 
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.hooks import HookCall, HookOutcome
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery, derive_trace_ids
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
-from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.integrations.notifications.messages import of_recovery
 from services.recovery.integrations.notifications.notifier import Notifier
 from services.recovery.integrations.traces.spans import detection_of, trace_of

@@ -23,9 +23,6 @@ from primacy.recovery.v1 import health_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.controller.policy import EffectiveState
-from services.recovery.core.decision.attempts import Attempt
-from services.recovery.core.decision.standbys import Standby
-from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.finding import BlockedFinding, ConsensusLeader, Finding, GateState
 from services.recovery.core.model.operations import Operation, Operations, Wait, render_sql
@@ -46,10 +43,7 @@ from services.recovery.core.model.recovery import (
     Recovery,
     StoredInterruption,
 )
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.model.verification import Verification
-from services.recovery.core.procedures.changes.procedure import find_last_attempt, has_no_effect
-from services.recovery.core.servers.record import (
+from services.recovery.core.model.servers.record import (
     MAX_POSITION,
     Closure,
     ClusterRecord,
@@ -60,7 +54,13 @@ from services.recovery.core.servers.record import (
     ServerEffect,
     StopCause,
 )
-from services.recovery.core.steps.catalogue import get_command_class
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.steps.catalogue import get_command_class
+from services.recovery.core.model.verification import Verification
+from services.recovery.core.procedures.changes.procedure import find_last_attempt, has_no_effect
+from services.recovery.core.procedures.engine.lease import LeaseState
+from services.recovery.core.rules.decision.attempts import Attempt
+from services.recovery.core.rules.decision.standbys import Standby
 from services.shared.advice.convert import advice_from_proto
 from services.shared.mapping import (
     Pair,

@@ -16,11 +16,11 @@ from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, topology_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.recovery.core.advice.problem import Problem
-from services.recovery.core.decision.attempts import Attempt, RecoveryFilter
 from services.recovery.core.model.change import ChangeKind, ChangeRequest, ServerFix
 from services.recovery.core.model.recovery import Precondition, RecoveryOptions, RecoverySelection
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.rules.advice.problem import Problem
+from services.recovery.core.rules.decision.attempts import Attempt, RecoveryFilter
 from services.recovery.messages.convert import FINDING_KINDS, kind_from_proto, state_from_proto
 from services.shared.advice.convert import advice_from_proto
 from services.shared.mapping import duration_from_proto

@@ -16,9 +16,9 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final, TypeVar
 
-from services.recovery.core.decision.verification import shares_gtids
+from services.recovery.core.model.servers.inventory import Table, has_persistent_rows, list_volatile_tables
 from services.recovery.core.model.verification import MAX_KEYS, Chunk, TableCursor, TableResult
-from services.recovery.core.servers.inventory import Table, has_persistent_rows, list_volatile_tables
+from services.recovery.core.rules.decision.verification import shares_gtids
 from services.recovery.ports import ComparisonFailed, ComparisonWaits
 from services.recovery.verify import statements
 from services.recovery.verify.statements import Definition, Key, Range, key_of

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final
 
-from services.recovery.core.servers.inventory import Table
+from services.recovery.core.model.servers.inventory import Table
 from services.shared.mysql.dialect import SYSTEM_DATABASES, identifier, literal
 from services.shared.mysql.results import Row
 

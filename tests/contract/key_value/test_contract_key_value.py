@@ -13,7 +13,7 @@ from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterRepor
 
 from lab.eventually import eventually
 from lab.stores import KINDS, StoreServer
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.integrations.publish.key_value_entries import StoreAddress, StoredEntries, Write, announcements
 from services.recovery.integrations.publish.ports import KeyValueStore, StoreUnavailable
 from services.recovery.integrations.publish.stores import StoreAccess, StorePublisher, open_store

@@ -21,7 +21,7 @@ from lab.nodes.scripted_routes import HOST, RoutingNode
 from lab.ports import ports_in_a_row
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
 from services.recovery.clients.nodes import GatewayClient, Haproxies
-from services.recovery.core.servers.record import Drain
+from services.recovery.core.model.servers.record import Drain
 from services.recovery.ports import RouterPort
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.clock import utc_now

@@ -18,14 +18,14 @@ from lab.eventually import eventually
 from lab.replication import executed_gtids, has_applied, replicate
 from services.recovery.core.model.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, render_sql
 from services.recovery.core.model.recovery import RecoveryOptions
+from services.recovery.core.model.servers.positions import get_executed
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, make_step
-from services.recovery.core.servers.positions import get_executed
-from services.recovery.core.steps.block import block_step
-from services.recovery.core.steps.catalogue import get_command_class
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.fence import fence_step, lock_out_step
-from services.recovery.core.steps.suspend import import_step
-from services.recovery.core.steps.verify import Transfer, VerifyCommand, VerifyResult, verify_step
+from services.recovery.core.model.steps.block import block_step
+from services.recovery.core.model.steps.catalogue import get_command_class
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.fence import fence_step, lock_out_step
+from services.recovery.core.model.steps.suspend import import_step
+from services.recovery.core.model.steps.verify import Transfer, VerifyCommand, VerifyResult, verify_step
 from services.shared.registry.policy import DEFAULT_POLICY, LossRule
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance, PromotionRule

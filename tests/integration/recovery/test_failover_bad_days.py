@@ -22,11 +22,11 @@ from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.replication import has_received_all, has_unapplied, is_replicating
 from lab.small_disk import small_disk
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.runtime.clock import boottime_ns
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey

@@ -14,8 +14,8 @@ from lab.eventually import eventually
 from lab.replication import check_privileges, is_replicating
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
+from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.core.servers.positions import get_received
 from services.recovery.execute.accounts import Credentials, ReplicationAccount
 from services.shared.mysql.privileges import Task
 from tests.support.recovery.lab_world import PATIENT, LabWorld, executor_for, insert, key_of, new_recovery, rows, told

@@ -15,10 +15,10 @@ import pytest
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.replication import contradict, execute_unlogged, executed_gtids, has_received_all, hold_rows
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryState, StepKind, StepState
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.topology.server import Flavor
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told

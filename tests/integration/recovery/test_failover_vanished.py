@@ -11,7 +11,7 @@ import pytest
 from lab import Lab, LabInstance
 from lab.eventually import eventually
 from services.recovery.core.model.step import RecoveryState
-from services.recovery.core.steps.freeze import freeze_steps
+from services.recovery.core.model.steps.freeze import freeze_steps
 from services.shared.topology.server import Flavor
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, rows, told
 from tests.support.recovery.topologies import P, mariadb_replica

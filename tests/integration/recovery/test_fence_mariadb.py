@@ -14,7 +14,7 @@ from lab.replication import replicate
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.recovery.core.steps.suspend import SuspendCommand, import_step
+from services.recovery.core.model.steps.suspend import SuspendCommand, import_step
 from services.shared.runtime.clock import utc_now
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told

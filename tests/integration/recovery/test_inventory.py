@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from lab import Flavor, Lab
-from services.recovery.core.servers.inventory import (
+from services.recovery.core.model.servers.inventory import (
     Inventory,
     filter_unexplained,
     find_table_differences,

@@ -21,12 +21,12 @@ from lab import Lab, LabInstance
 from lab.eventually import eventually
 from lab.replication import has_received_all, has_unapplied, is_replicating
 from lab.sockets import most_repeated
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.operations import SetOfflineMode
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.steps.apply import ApplyCommand, apply_step
+from services.recovery.core.model.steps.apply import ApplyCommand, apply_step
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.execute.mysql.connection import end_statement
 from services.recovery.execute.session import LOCK

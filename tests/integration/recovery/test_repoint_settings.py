@@ -15,9 +15,9 @@ from lab.replication import is_replicating
 from services.ctl.certificates import Authority
 from services.recovery.core.model.operations import StopReplica, Threads, find_started_threads
 from services.recovery.core.model.recovery import RecoveryOptions
+from services.recovery.core.model.servers.positions import get_executed
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
-from services.recovery.core.servers.positions import get_executed
-from services.recovery.core.steps.repoint import BacklogResult, RepointCommand, repoint_step
+from services.recovery.core.model.steps.repoint import BacklogResult, RepointCommand, repoint_step
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.server import Flavor
 from tests.support.recovery.fakes import FakeLease

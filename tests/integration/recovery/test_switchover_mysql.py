@@ -16,7 +16,7 @@ from lab.eventually import eventually
 from lab.replication import has_unapplied, hold_rows, is_replicating
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.steps.catch_up import CatchUpCommand
+from services.recovery.core.model.steps.catch_up import CatchUpCommand
 from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows

@@ -13,11 +13,11 @@ from lab import Fleet, Lab
 from lab.eventually import eventually
 from lab.replication import hold_rows, is_replicating
 from services.recovery.controller.runner import RecoveryRunner
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.mysql.privileges import Task
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery

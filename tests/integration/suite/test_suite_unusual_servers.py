@@ -23,7 +23,7 @@ from lab.nodes.outcome import ended_of_kind, ended_recovery, is_strict_in_force,
 from lab.nodes.suite import Suite
 from lab.replication import is_replicating
 from lab.writer import Writer
-from services.recovery.core.servers.copies import CopyHost, why_host_cannot_copy
+from services.recovery.core.model.servers.copies import CopyHost, why_host_cannot_copy
 from services.shared.registry.policy import Durability
 from services.shared.runtime.config.nodes import Service
 from services.shared.topology.convert import instance_from_proto

@@ -9,11 +9,11 @@ from datetime import timedelta
 from primacy.recovery.v1.agent_pb2 import CopyOrder, CopyStatus
 from primacy.recovery.v1.health_pb2 import AgentReport
 
-from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.servers.agents import AgentFailed, LogOffer
-from services.recovery.core.servers.copies import (
+from services.recovery.core.model.servers.agents import AgentFailed, LogOffer
+from services.recovery.core.model.servers.copies import (
     CopyHost,
 )
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

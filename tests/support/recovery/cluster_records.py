@@ -11,7 +11,7 @@ from primacy.consensus.v1 import cluster_pb2
 from services.consensus.core.state import commands
 from services.consensus.core.state.clusters import ClusterRecord as StoredRecord
 from services.consensus.core.state.clusters import ClusterRecords, ForgottenMember
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.messages.convert import member_from_proto, members_to_proto
 from services.shared.mapping import mapping
 from services.shared.topology.role import Role

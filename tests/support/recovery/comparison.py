@@ -9,8 +9,8 @@ from functools import partial
 from lab import Fleet, LabInstance
 from lab.accounts import Account
 from lab.eventually import eventually
-from services.recovery.core.decision.verification import record_chunk
 from services.recovery.core.model.verification import TableCursor, Verification
+from services.recovery.core.rules.decision.verification import record_chunk
 from services.recovery.ports import ComparisonWaits, TableComparer
 from services.recovery.verify.comparer import MysqlComparer
 from services.shared.mysql.connect import ConnectionSettings

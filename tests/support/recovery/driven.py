@@ -7,10 +7,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
-from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.procedures.engine.machine import Actions, RecoveryMachine
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import NOW

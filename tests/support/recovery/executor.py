@@ -6,14 +6,14 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
+from services.recovery.core.model.servers.inventory import Table
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import StepKind
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.model.steps.fence import LockOutCommand
 from services.recovery.core.procedures.changes.context import ServerDetails
-from services.recovery.core.servers.inventory import Table
-from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.steps.fence import LockOutCommand
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.ports import LockOut
 from services.shared.mysql.privileges import Task
 from services.shared.runtime.clock import utc_now

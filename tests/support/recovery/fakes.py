@@ -17,12 +17,12 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.rewinds import Rewinds
 from services.recovery.controller.state import NodeState
-from services.recovery.core.engine.lease import LeaseGuard, LeaseState
 from services.recovery.core.model.errors import RecoveryForbidden, RecoveryOpen, RecoveryUnknown
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord, Recovery, RecoverySelection
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import Step
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord
+from services.recovery.core.procedures.engine.lease import LeaseGuard, LeaseState
 from services.recovery.ports import (
     Consensus,
     Executor,

@@ -7,16 +7,16 @@ from datetime import timedelta
 
 from services.recovery.core.model.operations import ChangeSource, StartReplica, apply_all
 from services.recovery.core.model.recovery import PromotionPosition
+from services.recovery.core.model.servers.positions import get_received, get_received_position
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.servers.positions import get_received, get_received_position
-from services.recovery.core.steps.applier import ApplierCommand, ApplierResult
-from services.recovery.core.steps.block import BlockResult
-from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.steps.fence import FenceResult
-from services.recovery.core.steps.preflight import PreflightResult
-from services.recovery.core.steps.promote import PromoteResult
-from services.recovery.core.steps.publish import PublishResult
-from services.recovery.core.steps.verify import VerifyCommand
+from services.recovery.core.model.steps.applier import ApplierCommand, ApplierResult
+from services.recovery.core.model.steps.block import BlockResult
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.model.steps.fence import FenceResult
+from services.recovery.core.model.steps.preflight import PreflightResult
+from services.recovery.core.model.steps.promote import PromoteResult
+from services.recovery.core.model.steps.publish import PublishResult
+from services.recovery.core.model.steps.verify import VerifyCommand
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

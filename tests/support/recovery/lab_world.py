@@ -20,12 +20,12 @@ from services.discovery.core.probes.statements import SELECT_IDLE_EVENTS
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.runner import RecoveryRunner
 from services.recovery.controller.state import NodeState
-from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.recovery import InterruptedStep, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.procedures.engine.lease import LeaseGuard
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.execute.accounts import Credentials, ReplicationAccount
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits

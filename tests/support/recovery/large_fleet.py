@@ -8,7 +8,7 @@ from typing import Any, Final
 from uuid import NAMESPACE_DNS, uuid5
 
 from services.recovery.core.model.finding import Finding
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance

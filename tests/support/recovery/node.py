@@ -18,8 +18,8 @@ from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.hooks import HookCall, HookOutcome
 from services.recovery.core.model.recovery import InterruptedStep, JournalRecord, Recovery
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy

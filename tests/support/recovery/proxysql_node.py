@@ -11,7 +11,7 @@ from typing import Any
 
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.integrations.proxysql.admin import Admin, ProxysqlAccount
 from services.recovery.integrations.proxysql.router import Proxysql
 from services.recovery.integrations.proxysql.rows import ClusterHostgroups, ServerAddress

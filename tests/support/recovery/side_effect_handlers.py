@@ -10,7 +10,6 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from lab.eventually import eventually
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.hooks import (
     NO_HOOKS,
     Hook,
@@ -22,8 +21,9 @@ from services.recovery.core.model.hooks import (
     RunProgram,
 )
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.steps.hook import HookCommand
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.model.steps.hook import HookCommand
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.ports import SideEffectHandlers
 from services.shared.topology.key import InstanceKey
 

@@ -8,13 +8,13 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan, PromotionCandidate
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, ReplacedPrimary
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord, ReplacedPrimary
+from services.recovery.core.procedures.engine.dry_run import plan
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance

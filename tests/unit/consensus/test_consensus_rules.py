@@ -24,7 +24,8 @@ SHOWN_BY = {
     "P2": "tests/unit/consensus/core/state/test_consensus_requests.py::test_one_entry_forgets_a_bounded_number",
     "F11": "tests/unit/consensus/core/state/test_consensus_machine.py"
     "::test_write_under_a_token_that_is_not_the_newest_is_refused",
-    "F12": "tests/unit/recovery/core/engine/test_recovery_lease.py::test_statement_is_refused_when_the_lease_is",
+    "F12": "tests/unit/recovery/core/procedures/engine/test_recovery_lease.py"
+    "::test_statement_is_refused_when_the_lease_is",
     "S6": "tests/consensus/raft_simulation/test_raft_simulation.py"
     "::test_invariants_hold_under_faults_and_the_group_recovers",
     "W2": "tests/unit/consensus/transport/test_consensus_peers.py"

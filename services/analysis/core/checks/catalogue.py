@@ -2,7 +2,7 @@
 
 A problem is found in one of three ways: by the decision table (`rules.py`), which may lead to a recovery; by a check of
 each new reading of a cluster; or, if it needs values that probes do not read, by a preflight. Whatever finds it also
-advises the work by hand that it needs. For what primacy can do, recovery has a row in `core/advice/advise.py`.
+advises the work by hand that it needs. For what primacy can do, recovery has a row in `core/rules/advice/advise.py`.
 
 A further continuous check needs an entry here and in `NOTICES`, and a value of `FindingKind`, also in `protos/`.
 """

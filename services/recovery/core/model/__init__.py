@@ -1,1 +1,1 @@
-"""The immutable values of the recovery service. They depend on no other package of the service."""
+"""What is: operations, steps, the stored record, and `Cluster`. They depend on no other package of the service."""

@@ -25,7 +25,7 @@ OperationT = TypeVar("OperationT", bound=Operation)
 
 
 class StepKind(enum.Enum):
-    """The name under which a step is stored, in the usual order. Each has a class in `core/steps/`."""
+    """The name under which a step is stored, in the usual order. Each has a class in `core/model/steps/`."""
 
     PREFLIGHT = "preflight"
     FENCE = "fence"

@@ -14,10 +14,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from services.recovery.core.model.step import Step, StepState
+from services.recovery.core.model.steps.applier import ApplierCommand, SlowApplierResult
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.configure import relax_flushing_step, restore_flushing_step
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.steps.applier import ApplierCommand, SlowApplierResult
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.configure import relax_flushing_step, restore_flushing_step
 from services.shared.group_version import GroupVersion
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_process

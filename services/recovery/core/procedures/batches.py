@@ -33,15 +33,15 @@ from services.recovery.core.model.operations import (
     WaitForBatch,
 )
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.servers.positions import get_executed, subtract, try_parse_gtids
 from services.recovery.core.model.step import Step, StepKind
+from services.recovery.core.model.steps.change import change_step
+from services.recovery.core.model.steps.preflight import BacklogCommand, DiskResult
 from services.recovery.core.procedures.changes.context import ChangeContext, ServerDetails
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.fence import execute_or_abort
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.safety.binary_logs import sum_sizes
-from services.recovery.core.servers.positions import get_executed, subtract, try_parse_gtids
-from services.recovery.core.steps.change import change_step
-from services.recovery.core.steps.preflight import BacklogCommand, DiskResult
+from services.recovery.core.procedures.safety.binary_logs import sum_sizes
 from services.shared.mysql.gtid import GtidSet
 from services.shared.runtime.config.values import size_text
 from services.shared.topology.server import Flavor

@@ -5,13 +5,13 @@ A reconciliation ends this degradation. See `safety/degradation.py`.
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.situation import Situation, describe_unreachable
+from services.recovery.core.model.cluster.situation import Situation, describe_unreachable
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind
+from services.recovery.core.model.steps.configure import degrade_step
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.safety.degradation import why_degrade
-from services.recovery.core.steps.configure import degrade_step
+from services.recovery.core.procedures.safety.degradation import why_degrade
 
 
 def degrade_cluster(run: Run) -> Procedure[None]:

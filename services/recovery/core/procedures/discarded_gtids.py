@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.operations import MAX_INJECTED, InjectEmpty, Operations, ReleaseCommits
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.servers.positions import get_executed, subtract_if_known, try_parse_gtids, union_all
 from services.recovery.core.model.step import StepKind, StepState, make_step
 from services.recovery.core.procedures.run import Procedure, Run, execute
-from services.recovery.core.safety.rewind import why_may_have
-from services.recovery.core.servers.positions import get_executed, subtract_if_known, try_parse_gtids, union_all
+from services.recovery.core.procedures.safety.rewind import why_may_have
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet, abbreviated
 from services.shared.topology.instance import Instance
 

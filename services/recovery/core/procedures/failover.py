@@ -24,16 +24,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.candidates.choice import Choice, choose_candidate, explain_choice
-from services.recovery.core.candidates.eligibility import RefusedCandidate, check_loss, why_banned
-from services.recovery.core.candidates.outcome import (
-    Outcome,
-    ReplicaSet,
-    find_only_in_relay_log,
-    get_drift_from_donor,
-    predict_outcome,
-)
-from services.recovery.core.cluster.situation import (
+from services.recovery.core.model.cluster.situation import (
     Situation,
     find_dead_intermediates,
     find_descendants,
@@ -50,8 +41,39 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
     Refusal,
 )
+from services.recovery.core.model.servers.agents import why_cannot_fetch
+from services.recovery.core.model.servers.positions import (
+    ReplicaTransactions,
+    find_channel,
+    find_own_transactions,
+    get_failover_source,
+    get_received,
+    has_applied_relay_log,
+    may_have_backlog,
+    subtract,
+    subtract_if_known,
+    try_parse_gtids,
+    uses_file_position,
+)
+from services.recovery.core.model.servers.replicate_from import would_be_refused
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.model.steps.applier import ApplierResult
+from services.recovery.core.model.steps.apply import ApplyCommand, apply_step
+from services.recovery.core.model.steps.catch_up import CatchUpCommand, catch_up_step
+from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.model.steps.fence import FenceCommand, fence_step, lock_out_step
+from services.recovery.core.model.steps.freeze import freeze_steps
+from services.recovery.core.model.steps.rescue import RescueCommand, end_rescue_step, rescue_step
 from services.recovery.core.procedures.backlog import apply_backlog
+from services.recovery.core.procedures.candidates.choice import Choice, choose_candidate, explain_choice
+from services.recovery.core.procedures.candidates.eligibility import RefusedCandidate, check_loss, why_banned
+from services.recovery.core.procedures.candidates.outcome import (
+    Outcome,
+    ReplicaSet,
+    find_only_in_relay_log,
+    get_drift_from_donor,
+    predict_outcome,
+)
 from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.outage import record_outage
 from services.recovery.core.procedures.promotion import (
@@ -67,31 +89,9 @@ from services.recovery.core.procedures.promotion import (
 from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan, why_no_target
 from services.recovery.core.procedures.row_events import accept_row_events, restore_binlog_format
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.safety.loss import estimate_loss, has_every_copy, is_unacknowledged
-from services.recovery.core.safety.no_avoidable_loss import find_abandoned, why_wait_for_replicas
-from services.recovery.core.safety.single_writer import find_possible_writers
-from services.recovery.core.servers.agents import why_cannot_fetch
-from services.recovery.core.servers.positions import (
-    ReplicaTransactions,
-    find_channel,
-    find_own_transactions,
-    get_failover_source,
-    get_received,
-    has_applied_relay_log,
-    may_have_backlog,
-    subtract,
-    subtract_if_known,
-    try_parse_gtids,
-    uses_file_position,
-)
-from services.recovery.core.servers.replicate_from import would_be_refused
-from services.recovery.core.steps.applier import ApplierResult
-from services.recovery.core.steps.apply import ApplyCommand, apply_step
-from services.recovery.core.steps.catch_up import CatchUpCommand, catch_up_step
-from services.recovery.core.steps.command import Command, GuardResult, StepResult
-from services.recovery.core.steps.fence import FenceCommand, fence_step, lock_out_step
-from services.recovery.core.steps.freeze import freeze_steps
-from services.recovery.core.steps.rescue import RescueCommand, end_rescue_step, rescue_step
+from services.recovery.core.procedures.safety.loss import estimate_loss, has_every_copy, is_unacknowledged
+from services.recovery.core.procedures.safety.no_avoidable_loss import find_abandoned, why_wait_for_replicas
+from services.recovery.core.procedures.safety.single_writer import find_possible_writers
 from services.shared.mysql.extra_transactions import Has
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ReplicationChannel, ThreadState

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.situation import as_unreachable
+from services.recovery.core.model.cluster.situation import as_unreachable
 from services.recovery.core.model.operations import SetReadOnly, dialect_of
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, make_step
-from services.recovery.core.procedures.rewind import check_rewound_rows, kill_for_rewind
-from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.safety.loss import measure_actual_loss
-from services.recovery.core.steps.catalogue import as_command
-from services.recovery.core.steps.command import Command, GuardResult, StepResult
-from services.recovery.core.steps.fence import (
+from services.recovery.core.model.steps.catalogue import as_command
+from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.model.steps.fence import (
     FenceResult,
     fence_step,
     is_held_up_by_own_commits,
     may_have_waiting_commits,
 )
-from services.recovery.core.steps.verify import verify_step
+from services.recovery.core.model.steps.verify import verify_step
+from services.recovery.core.procedures.rewind import check_rewound_rows, kill_for_rewind
+from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
+from services.recovery.core.procedures.safety.loss import measure_actual_loss
 from services.shared.topology.role import Role
 
 

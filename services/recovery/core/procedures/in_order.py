@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from services.recovery.core.model.step import RecoveryState, Step, StepKind
+from services.recovery.core.model.steps.command import GuardResult
+from services.recovery.core.model.steps.verify import VerifyCommand, verify_step
 from services.recovery.core.procedures.discarded_gtids import inject_discarded_gtids
 from services.recovery.core.procedures.promotion import add_replica_settings
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.steps.command import GuardResult
-from services.recovery.core.steps.verify import VerifyCommand, verify_step
 
 
 def execute_in_order(run: Run, steps: Sequence[Step]) -> Procedure[None]:

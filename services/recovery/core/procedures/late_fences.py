@@ -10,14 +10,14 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.classify import NEW_PROCESS
-from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.model.cluster.classify import NEW_PROCESS
+from services.recovery.core.model.cluster.situation import instance_of
+from services.recovery.core.model.servers.positions import get_executed
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.model.steps.fence import FenceCommand, FenceResult, fence_step, final_fence_step
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.safety.loss import correct_loss, measure_actual_loss, with_other_losses
-from services.recovery.core.servers.positions import get_executed
-from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_step, final_fence_step
+from services.recovery.core.procedures.safety.loss import correct_loss, measure_actual_loss, with_other_losses
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role

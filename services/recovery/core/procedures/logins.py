@@ -19,14 +19,18 @@ from dataclasses import replace
 
 from services.recovery.core.model.operations import ReleaseCommits, dialect_of
 from services.recovery.core.model.recovery import PREEMPTED_BY
+from services.recovery.core.model.servers.positions import find_channel
+from services.recovery.core.model.servers.replicate_from import (
+    get_configured_delay,
+    has_filters,
+    why_not_replicate_from,
+)
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
+from services.recovery.core.model.steps.configure import get_semi_sync_wait
+from services.recovery.core.model.steps.log_in import is_move, is_visit, move_step, trial_login_step, visit_step
 from services.recovery.core.procedures.promotion import list_direct_followers, will_acknowledge
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.safety.durability import is_acknowledging, plan_semi_sync_before_writes
-from services.recovery.core.servers.positions import find_channel
-from services.recovery.core.servers.replicate_from import get_configured_delay, has_filters, why_not_replicate_from
-from services.recovery.core.steps.configure import get_semi_sync_wait
-from services.recovery.core.steps.log_in import is_move, is_visit, move_step, trial_login_step, visit_step
+from services.recovery.core.procedures.safety.durability import is_acknowledging, plan_semi_sync_before_writes
 from services.shared.topology.instance import Instance
 
 

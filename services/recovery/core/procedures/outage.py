@@ -17,11 +17,11 @@ from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.operations import Degrade, WaitForClients
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
+from services.recovery.core.model.steps.configure import is_enlistment
 from services.recovery.core.procedures.logins import has_moved
 from services.recovery.core.procedures.promotion import get_promotion_wait_count, list_own_replicas, will_acknowledge
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.safety.durability import is_acknowledging
-from services.recovery.core.steps.configure import is_enlistment
+from services.recovery.core.procedures.safety.durability import is_acknowledging
 from services.shared.mysql.commit_waits import MIN_WAIT_S
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import STALE_AFTER

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.degrade import plan_degrade

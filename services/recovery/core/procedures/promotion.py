@@ -16,10 +16,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core.candidates.outcome import find_only_in_relay_log
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.model import sequences
+from services.recovery.core.model.cluster.situation import Situation
+from services.recovery.core.model.cluster.stops import STOPPED
 from services.recovery.core.model.operations import (
     Degrade,
     EnableEvent,
@@ -37,32 +36,19 @@ from services.recovery.core.model.operations import (
     find_started_threads,
 )
 from services.recovery.core.model.plan import LOST_BECAUSE, Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, make_step
-from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.upstream import upstream_steps
-from services.recovery.core.safety.closed_writes import without_enabling_writes
-from services.recovery.core.safety.degradation import may_degrade
-from services.recovery.core.safety.durability import (
-    choose_semi_sync,
-    get_enforced_durability,
-    is_acknowledging,
-    plan_semi_sync_before_writes,
-    should_acknowledge,
-)
-from services.recovery.core.safety.loss import why_crash_may_lose
-from services.recovery.core.safety.single_writer import find_possible_writers, why_second_writer
-from services.recovery.core.servers.commit_times import why_cannot_match
-from services.recovery.core.servers.positions import (
+from services.recovery.core.model.servers.commit_times import why_cannot_match
+from services.recovery.core.model.servers.positions import (
     get_executed,
     get_received,
     get_received_position,
     subtract_if_known,
     uses_file_position,
 )
-from services.recovery.core.steps.apply import ApplyCommand, apply_step
-from services.recovery.core.steps.catalogue import as_command
-from services.recovery.core.steps.command import Command, GuardResult, StepResult
-from services.recovery.core.steps.configure import (
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, make_step
+from services.recovery.core.model.steps.apply import ApplyCommand, apply_step
+from services.recovery.core.model.steps.catalogue import as_command
+from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.model.steps.configure import (
     enlistment_step,
     get_semi_sync_wait,
     inherit_wait_operations,
@@ -70,12 +56,12 @@ from services.recovery.core.steps.configure import (
     release_commits_step,
     why_cannot_enable_wait,
 )
-from services.recovery.core.steps.detach import detach_step
-from services.recovery.core.steps.fence import final_fence_step, is_held_up_by_own_commits
-from services.recovery.core.steps.promote import PromoteResult, move_events_operations, promote_step
-from services.recovery.core.steps.publish import RouteResult
-from services.recovery.core.steps.reconnect import MAX_STOP_ATTEMPTS
-from services.recovery.core.steps.repoint import (
+from services.recovery.core.model.steps.detach import detach_step
+from services.recovery.core.model.steps.fence import final_fence_step, is_held_up_by_own_commits
+from services.recovery.core.model.steps.promote import PromoteResult, move_events_operations, promote_step
+from services.recovery.core.model.steps.publish import RouteResult
+from services.recovery.core.model.steps.reconnect import MAX_STOP_ATTEMPTS
+from services.recovery.core.model.steps.repoint import (
     ErrantResult,
     RepointCommand,
     UnfencedResult,
@@ -84,8 +70,28 @@ from services.recovery.core.steps.repoint import (
     repoint_step,
     swap_semi_sync,
 )
-from services.recovery.core.steps.restore import restore_steps
-from services.recovery.core.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult, verify_step
+from services.recovery.core.model.steps.restore import restore_steps
+from services.recovery.core.model.steps.verify import (
+    DifferenceResult,
+    Transfer,
+    VerifyCommand,
+    VerifyResult,
+    verify_step,
+)
+from services.recovery.core.procedures.candidates.outcome import find_only_in_relay_log
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.procedures.safety.closed_writes import without_enabling_writes
+from services.recovery.core.procedures.safety.degradation import may_degrade
+from services.recovery.core.procedures.safety.durability import (
+    choose_semi_sync,
+    get_enforced_durability,
+    is_acknowledging,
+    plan_semi_sync_before_writes,
+    should_acknowledge,
+)
+from services.recovery.core.procedures.safety.loss import why_crash_may_lose
+from services.recovery.core.procedures.safety.single_writer import find_possible_writers, why_second_writer
+from services.recovery.core.procedures.upstream import upstream_steps
 from services.shared.mysql.change_source import LATER
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance

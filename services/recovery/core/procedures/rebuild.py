@@ -17,38 +17,38 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.drift import get_rewound_gtids
-from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model import sequences
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.drift import get_rewound_gtids
+from services.recovery.core.model.cluster.situation import Situation, instance_of
 from services.recovery.core.model.operations import InstallPlugin, dialect_of
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.recovery import PREEMPTED_BY
+from services.recovery.core.model.servers.copies import (
+    BY_AGENTS,
+    why_agents_cannot_copy,
+)
+from services.recovery.core.model.servers.inventory import Inventory, why_not_cloned
+from services.recovery.core.model.servers.replicate_from import get_configured_delay, has_filters
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
+from services.recovery.core.model.steps.configure import degrade_step
+from services.recovery.core.model.steps.rebuild import (
+    CompareCommand,
+    ExportCommand,
+    InventoryResult,
+    clone_operations,
+)
+from services.recovery.core.model.steps.suspend import suspend_step
+from services.recovery.core.model.steps.verify import verify_step
 from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.fence import execute_or_abort, fence_and_compare, fence_subject
 from services.recovery.core.procedures.reconcile import must_reconcile_before_copy
 from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan
 from services.recovery.core.procedures.rejoin import attach_subject, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.safety.degradation import may_degrade
-from services.recovery.core.safety.durability import has_other_acknowledger, plan_semi_sync_before_writes
-from services.recovery.core.safety.loss import is_unacknowledged_surplus, why_unlogged
-from services.recovery.core.servers.copies import (
-    BY_AGENTS,
-    why_agents_cannot_copy,
-)
-from services.recovery.core.servers.inventory import Inventory, why_not_cloned
-from services.recovery.core.servers.replicate_from import get_configured_delay, has_filters
-from services.recovery.core.steps.configure import degrade_step
-from services.recovery.core.steps.rebuild import (
-    CompareCommand,
-    ExportCommand,
-    InventoryResult,
-    clone_operations,
-)
-from services.recovery.core.steps.suspend import suspend_step
-from services.recovery.core.steps.verify import verify_step
+from services.recovery.core.procedures.safety.degradation import may_degrade
+from services.recovery.core.procedures.safety.durability import has_other_acknowledger, plan_semi_sync_before_writes
+from services.recovery.core.procedures.safety.loss import is_unacknowledged_surplus, why_unlogged
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.extra_transactions import (
     Comparison,

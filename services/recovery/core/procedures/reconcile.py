@@ -14,7 +14,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.cluster.situation import Situation, instance_of
+from services.recovery.core.model.cluster.situation import Situation, instance_of
 from services.recovery.core.model.operations import (
     EndDegradation,
     InstallSemiSync,
@@ -31,16 +31,21 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, make_step
+from services.recovery.core.model.steps.configure import (
+    record_degradation_step,
+    release_commits_step,
+    restore_flushing_step,
+)
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.safety.default_durability import is_on_trial, trial_step, with_default_on_trial
-from services.recovery.core.safety.degradation import (
+from services.recovery.core.procedures.safety.default_durability import is_on_trial, trial_step, with_default_on_trial
+from services.recovery.core.procedures.safety.degradation import (
     are_received_commits_waiting,
     find_replicas_nearly_in_sync,
     is_still_degraded,
     why_interrupted,
 )
-from services.recovery.core.safety.durability import (
+from services.recovery.core.procedures.safety.durability import (
     applier_waits_forever,
     choose_semi_sync,
     drain_suspends_stored_wait,
@@ -50,7 +55,7 @@ from services.recovery.core.safety.durability import (
     is_acknowledging,
     why_unattainable,
 )
-from services.recovery.core.safety.startup_options import (
+from services.recovery.core.procedures.safety.startup_options import (
     NET_TIMEOUT,
     build_durability_options,
     build_options_for_every_role,
@@ -59,7 +64,6 @@ from services.recovery.core.safety.startup_options import (
     get_writable_option_file,
     plan_file_update,
 )
-from services.recovery.core.steps.configure import record_degradation_step, release_commits_step, restore_flushing_step
 from services.shared.mysql.option_file import option_lines
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, why_not_in_force
 from services.shared.registry.policy import MIN_LENIENT_TIMEOUT, Durability, Policy

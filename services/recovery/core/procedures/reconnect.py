@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from services.recovery.core.cluster.situation import Situation, describe_unreachable
+from services.recovery.core.model.cluster.situation import Situation, describe_unreachable
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal, PromotionCandidate, Refusal
+from services.recovery.core.model.servers.positions import find_channel
 from services.recovery.core.model.step import STOP_PENDING, RecoveryState, Step, StepKind
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.reconnect import MAX_STOP_ATTEMPTS, reconnect_step
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
-from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.core.servers.positions import find_channel
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.reconnect import MAX_STOP_ATTEMPTS, reconnect_step
+from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

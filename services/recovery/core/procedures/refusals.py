@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from services.recovery.core.candidates.choice import rank_candidates
-from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, Plan, PlanRefusal, PromotionCandidate
+from services.recovery.core.procedures.candidates.choice import rank_candidates
 from services.shared.topology.key import InstanceKey
 
 RefusedPlan = tuple[PlanRefusal, str]

@@ -17,24 +17,29 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.drift import needs_row_check
-from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of, list_sources_above
+from services.recovery.core.model.cluster.drift import needs_row_check
+from services.recovery.core.model.cluster.situation import (
+    Situation,
+    describe_unreachable,
+    instance_of,
+    list_sources_above,
+)
 from services.recovery.core.model.operations import SetReadOnly
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
+from services.recovery.core.model.servers.commit_times import why_cannot_match
+from services.recovery.core.model.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
+from services.recovery.core.model.steps.attach import attach_step
+from services.recovery.core.model.steps.configure import release_commits_step
+from services.recovery.core.model.steps.suspend import import_step
 from services.recovery.core.procedures.fence import fence_and_compare
 from services.recovery.core.procedures.in_order import execute_in_order
 from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run
+from services.recovery.core.procedures.safety.durability import find_awaited_servers, plan_semi_sync_before_writes
+from services.recovery.core.procedures.safety.loss import is_same_classification
+from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.procedures.upstream import why_upstream_stays
-from services.recovery.core.safety.durability import find_awaited_servers, plan_semi_sync_before_writes
-from services.recovery.core.safety.loss import is_same_classification
-from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.servers.commit_times import why_cannot_match
-from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
-from services.recovery.core.steps.attach import attach_step
-from services.recovery.core.steps.configure import release_commits_step
-from services.recovery.core.steps.suspend import import_step
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, why_cannot_catch_up
 from services.shared.registry.durability import never_falls_back
 from services.shared.topology.drift import drift_text

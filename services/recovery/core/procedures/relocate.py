@@ -19,9 +19,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from services.recovery.core.candidates.choice import PREFERRED, choose_source, is_near, rank_candidates
-from services.recovery.core.candidates.eligibility import why_banned, why_no_source
-from services.recovery.core.cluster.situation import Situation, as_unreachable, describe_unreachable, instance_of
+from services.recovery.core.model.cluster.situation import Situation, as_unreachable, describe_unreachable, instance_of
 from services.recovery.core.model.plan import (
     CandidateVerdict,
     Loss,
@@ -31,20 +29,22 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
     Refusal,
 )
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.procedures.refusals import refuse_plan
-from services.recovery.core.procedures.repoint import can_match_commit_times, why_orphan_cannot_move
-from services.recovery.core.procedures.run import Procedure, Run, Together, execute
-from services.recovery.core.servers.positions import (
+from services.recovery.core.model.servers.positions import (
     classify_transactions,
     get_executed,
     get_received,
     get_received_position,
     subtract,
 )
-from services.recovery.core.servers.replicate_from import why_not_replicate_from
-from services.recovery.core.steps.repoint import repoint_step
-from services.recovery.core.steps.verify import VerifyCommand, verify_step
+from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.steps.repoint import repoint_step
+from services.recovery.core.model.steps.verify import VerifyCommand, verify_step
+from services.recovery.core.procedures.candidates.choice import PREFERRED, choose_source, is_near, rank_candidates
+from services.recovery.core.procedures.candidates.eligibility import why_banned, why_no_source
+from services.recovery.core.procedures.refusals import refuse_plan
+from services.recovery.core.procedures.repoint import can_match_commit_times, why_orphan_cannot_move
+from services.recovery.core.procedures.run import Procedure, Run, Together, execute
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberRole, GroupMemberState

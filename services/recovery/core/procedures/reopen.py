@@ -9,24 +9,28 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from services.recovery.core.cluster.classify import State
-from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of
 from services.recovery.core.model import sequences
+from services.recovery.core.model.cluster.classify import State
+from services.recovery.core.model.cluster.situation import Situation, describe_unreachable, instance_of
 from services.recovery.core.model.operations import Degrade, SetReadOnly, SetSemiSync
 from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState, make_step
+from services.recovery.core.model.steps.configure import degrade_step, enlistment_step, is_enlistment
+from services.recovery.core.model.steps.fence import fence_step
 from services.recovery.core.procedures.in_order import execute_in_order
 from services.recovery.core.procedures.promotion import stop_other_writers
 from services.recovery.core.procedures.reconcile import undo_interrupted_steps
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.procedures.safety.degradation import may_degrade
+from services.recovery.core.procedures.safety.durability import (
+    choose_semi_sync,
+    plan_semi_sync_before_writes,
+    should_acknowledge,
+)
+from services.recovery.core.procedures.safety.loss import flushes_each_commit
 from services.recovery.core.procedures.stopped_replica import reconnect_if_due_steps
 from services.recovery.core.procedures.upstream import upstream_steps
-from services.recovery.core.safety.degradation import may_degrade
-from services.recovery.core.safety.durability import choose_semi_sync, plan_semi_sync_before_writes, should_acknowledge
-from services.recovery.core.safety.loss import flushes_each_commit
-from services.recovery.core.steps.configure import degrade_step, enlistment_step, is_enlistment
-from services.recovery.core.steps.fence import fence_step
 from services.shared.registry.durability import are_commits_waiting, may_acknowledge
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance

@@ -22,10 +22,15 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of, list_sources_above
 from services.recovery.core.model import sequences
 from services.recovery.core.model.change import ChangeRefusal, Refused
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.situation import (
+    Situation,
+    describe_unreachable,
+    instance_of,
+    list_sources_above,
+)
 from services.recovery.core.model.operations import (
     NO_THREADS,
     ChangeSource,
@@ -39,10 +44,8 @@ from services.recovery.core.model.operations import (
     WaitForTransactions,
     start_without_threads,
 )
-from services.recovery.core.model.step import Step
-from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.servers.commit_times import why_cannot_match
-from services.recovery.core.servers.positions import (
+from services.recovery.core.model.servers.commit_times import why_cannot_match
+from services.recovery.core.model.servers.positions import (
     classify_transactions,
     find_channel,
     find_gtids_from_other_sources,
@@ -53,14 +56,16 @@ from services.recovery.core.servers.positions import (
     subtract_if_known,
     union,
 )
-from services.recovery.core.servers.replicate_from import (
+from services.recovery.core.model.servers.replicate_from import (
     list_unread_settings,
     refuses_auto_position,
     why_not_replicate_from,
     why_out_of_order,
     why_would_discard,
 )
-from services.recovery.core.steps.change import change_step, start_step, stop_step
+from services.recovery.core.model.step import Step
+from services.recovery.core.model.steps.change import change_step, start_step, stop_step
+from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.drift import get_rewound_gtids, needs_row_check
+from services.recovery.core.model.cluster.drift import get_rewound_gtids, needs_row_check
 from services.recovery.core.model.plan import ExtraTransactions, LossState
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
+from services.recovery.core.model.steps.rewind import CheckRowsCommand, KillCommand, RowsResult
 from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.safety.rewind import build_tail_search, why_no_rewind
-from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, RowsResult
+from services.recovery.core.procedures.safety.rewind import build_tail_search, why_no_rewind
 from services.shared.topology.role import Role
 
 

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from services.recovery.core.model.operations import SetBinlogFormat, StartReplica, StopReplica, Threads
 from services.recovery.core.model.sequences import find_channel_name
+from services.recovery.core.model.servers.replicate_from import rejects_row_events
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.procedures.promotion import list_direct_followers
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
-from services.recovery.core.servers.replicate_from import rejects_row_events
 from services.shared.topology.instance import Instance
 
 

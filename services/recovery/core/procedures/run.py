@@ -15,26 +15,26 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.drift import detect_restart_drift
-from services.recovery.core.cluster.situation import Situation, as_absent_primary, as_unreachable, instance_of
 from services.recovery.core.model.change import ChangePlan
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.drift import detect_restart_drift
+from services.recovery.core.model.cluster.situation import Situation, as_absent_primary, as_unreachable, instance_of
 from services.recovery.core.model.operations import RelaxFlushing, RestoreFlushing
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
-from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.servers.copies import (
+from services.recovery.core.model.servers.copies import (
     CopyHosts,
     no_copy_host,
 )
-from services.recovery.core.servers.positions import with_relay_log_applied
-from services.recovery.core.servers.record import SavedFlushing
-from services.recovery.core.steps.catalogue import get_command_class
-from services.recovery.core.steps.command import Command, GuardResult, StepResult
-from services.recovery.core.steps.fence import FenceResult
-from services.recovery.core.steps.publish import PublishResult
-from services.recovery.core.steps.repoint import BacklogResult
-from services.recovery.core.steps.rescue import RescueResult
+from services.recovery.core.model.servers.positions import with_relay_log_applied
+from services.recovery.core.model.servers.record import SavedFlushing
+from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.steps.catalogue import get_command_class
+from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.model.steps.fence import FenceResult
+from services.recovery.core.model.steps.publish import PublishResult
+from services.recovery.core.model.steps.repoint import BacklogResult
+from services.recovery.core.model.steps.rescue import RescueResult
 from services.shared.topology.drift import Drifts
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

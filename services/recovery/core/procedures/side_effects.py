@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.model.cluster.situation import instance_of
 from services.recovery.core.model.hooks import (
     NO_HOOKS,
     DueHook,
@@ -21,15 +21,15 @@ from services.recovery.core.model.hooks import (
     list_hooks_before,
     list_parallel_hooks,
 )
-from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.procedures.run import Abort, Run
-from services.recovery.core.servers.copies import (
+from services.recovery.core.model.servers.copies import (
     CopyHosts,
     no_copy_host,
 )
-from services.recovery.core.steps.command import Command
-from services.recovery.core.steps.hook import HookCommand, hook_step
-from services.recovery.core.steps.publish import StoreCommand
+from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.steps.command import Command
+from services.recovery.core.model.steps.hook import HookCommand, hook_step
+from services.recovery.core.model.steps.publish import StoreCommand
+from services.recovery.core.procedures.run import Abort, Run
 from services.shared.topology.key import InstanceKey
 
 PRE_HOOK_FAILED: Final = "PRE_HOOK_FAILED"

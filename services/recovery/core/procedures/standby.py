@@ -5,8 +5,8 @@ The move is a topology change like `primacy server relocate`, with its checks an
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.situation import Situation, instance_of, list_sources_above
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
+from services.recovery.core.model.cluster.situation import Situation, instance_of, list_sources_above
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind
 from services.recovery.core.procedures.changes.context import ChangeContext

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.situation import Situation, instance_of
-from services.recovery.core.cluster.stops import classify_stop, is_slow_to_reconnect
+from services.recovery.core.model.cluster.situation import Situation, instance_of
+from services.recovery.core.model.cluster.stops import classify_stop, is_slow_to_reconnect
 from services.recovery.core.model.operations import StartReplica, Threads, find_started_threads
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.sequences import get_channel_name
+from services.recovery.core.model.servers.record import TRANSIENT_CAUSES, MemberRecord
+from services.recovery.core.model.servers.replicate_from import needs_address, why_would_discard
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.steps.change import change_step
+from services.recovery.core.model.steps.reconnect import reconnect_step
 from services.recovery.core.procedures.batches import count_batches, start_in_batches
 from services.recovery.core.procedures.fence import execute_or_abort
 from services.recovery.core.procedures.reconnect import restart_io_threads
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Procedure, Run
-from services.recovery.core.servers.record import TRANSIENT_CAUSES, MemberRecord
-from services.recovery.core.servers.replicate_from import needs_address, why_would_discard
-from services.recovery.core.steps.change import change_step
-from services.recovery.core.steps.reconnect import reconnect_step
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 

@@ -16,18 +16,42 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.candidates.choice import Choice, choose_candidate, explain_choice
-from services.recovery.core.candidates.eligibility import (
+from services.recovery.core.model.cluster.situation import Situation, describe_unreachable
+from services.recovery.core.model.operations import WaitForClients
+from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.servers.positions import (
+    find_channel,
+    get_executed,
+    get_lag,
+    has_applied_relay_log,
+    subtract,
+    subtract_if_known,
+    uses_file_position,
+)
+from services.recovery.core.model.servers.replicate_from import get_configured_delay, why_not_replicate_from
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.steps.applier import ApplierResult
+from services.recovery.core.model.steps.block import (
+    AwaitWritesCommand,
+    AwaitWritesResult,
+    BlockCommand,
+    BlockResult,
+    block_step,
+    long_writes_step,
+)
+from services.recovery.core.model.steps.catch_up import CatchUpCommand, await_catch_up_step
+from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.model.steps.demote import demote_step
+from services.recovery.core.model.steps.preflight import PreflightResult, preflight_steps
+from services.recovery.core.model.steps.promote import PromoteResult
+from services.recovery.core.procedures.candidates.choice import Choice, choose_candidate, explain_choice
+from services.recovery.core.procedures.candidates.eligibility import (
     check_loss,
     check_policy,
     why_no_source,
 )
-from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, predict_outcome
-from services.recovery.core.cluster.situation import Situation, describe_unreachable
-from services.recovery.core.model.operations import WaitForClients
-from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.procedures.candidates.outcome import Outcome, ReplicaSet, predict_outcome
 from services.recovery.core.procedures.failover import why_not_sole_primary
 from services.recovery.core.procedures.logins import release_commits_after_visit, try_logins
 from services.recovery.core.procedures.outage import record_outage, record_outage_of_rollback
@@ -43,32 +67,8 @@ from services.recovery.core.procedures.promotion import (
 )
 from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.procedures.safety.loss import why_crash_may_lose, why_unlogged
 from services.recovery.core.procedures.upstream import release_upstreams_steps, why_upstream_stays
-from services.recovery.core.safety.loss import why_crash_may_lose, why_unlogged
-from services.recovery.core.servers.positions import (
-    find_channel,
-    get_executed,
-    get_lag,
-    has_applied_relay_log,
-    subtract,
-    subtract_if_known,
-    uses_file_position,
-)
-from services.recovery.core.servers.replicate_from import get_configured_delay, why_not_replicate_from
-from services.recovery.core.steps.applier import ApplierResult
-from services.recovery.core.steps.block import (
-    AwaitWritesCommand,
-    AwaitWritesResult,
-    BlockCommand,
-    BlockResult,
-    block_step,
-    long_writes_step,
-)
-from services.recovery.core.steps.catch_up import CatchUpCommand, await_catch_up_step
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.demote import demote_step
-from services.recovery.core.steps.preflight import PreflightResult, preflight_steps
-from services.recovery.core.steps.promote import PromoteResult
 from services.shared.mysql.gtid import GtidSet, parse_gtid_set
 from services.shared.replication.readiness import FailedCheck, text_of
 from services.shared.topology.drift import drift_text, why_loss_hidden

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model import advised
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import (
     ConnectUpstream,
     ExpectPassword,
@@ -29,11 +29,11 @@ from services.recovery.core.model.operations import (
     dialect_of,
 )
 from services.recovery.core.model.plan import NO_PROMOTION, Plan
+from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, make_step
 from services.recovery.core.procedures.fence import execute_or_abort
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.safety.durability import imports_asynchronously
-from services.recovery.core.servers.positions import has_applied_relay_log
+from services.recovery.core.procedures.safety.durability import imports_asynchronously
 from services.shared.mysql.change_source import ChannelConfig
 from services.shared.replication.upstreams import channel_of, described
 from services.shared.topology.channel import (

@@ -1,1 +1,1 @@
-"""The rule table: what primacy does with each member of a cluster, and when."""
+"""When primacy acts: the rule table, the evidence and gates that it uses, and the advice where it does not act."""

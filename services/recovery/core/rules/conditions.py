@@ -12,23 +12,23 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.cluster.classify import State, find_lost_from_record, find_new_setback
-from services.recovery.core.cluster.member import Member, is_receiving
-from services.recovery.core.cluster.stops import is_slow_to_reconnect
-from services.recovery.core.decision import evidence
-from services.recovery.core.decision.decision import Action, DecisionInput, Row
+from services.recovery.core.model.cluster.classify import State, find_lost_from_record, find_new_setback
+from services.recovery.core.model.cluster.member import Member, is_receiving
+from services.recovery.core.model.cluster.stops import is_slow_to_reconnect
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
+from services.recovery.core.model.servers.positions import find_own_transactions
+from services.recovery.core.model.servers.record import TRANSIENT_CAUSES, StopCause
+from services.recovery.core.model.servers.replicate_from import needs_address, why_not_replicate_from, why_out_of_order
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import needs_backup
+from services.recovery.core.procedures.safety.degradation import why_degrade
+from services.recovery.core.procedures.safety.durability import plan_semi_sync_before_writes
+from services.recovery.core.procedures.safety.loss import is_unacknowledged_surplus
+from services.recovery.core.procedures.safety.rewind import why_no_rewind, why_tail_stays
+from services.recovery.core.rules.decision import evidence
+from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.rules.dispatch import find_refusal
-from services.recovery.core.safety.degradation import why_degrade
-from services.recovery.core.safety.durability import plan_semi_sync_before_writes
-from services.recovery.core.safety.loss import is_unacknowledged_surplus
-from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
-from services.recovery.core.servers.positions import find_own_transactions
-from services.recovery.core.servers.record import TRANSIENT_CAUSES, StopCause
-from services.recovery.core.servers.replicate_from import needs_address, why_not_replicate_from, why_out_of_order
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, without_writer
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
 from services.shared.registry.policy import Mode

@@ -8,21 +8,21 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from services.recovery.core.cluster.classify import State
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.member import Member
-from services.recovery.core.decision.admission import with_admissions
-from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
-from services.recovery.core.decision.directory import find_importing_writer, find_sole_writer
-from services.recovery.core.decision.standbys import request_standby_moves
-from services.recovery.core.decision.upstreams import find_upstreams_to_record, request_upstream_repairs
+from services.recovery.core.model.cluster.classify import State
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.member import Member
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import get_rebuild_sort_key
+from services.recovery.core.procedures.safety.degradation import compute_degrade_deadline
+from services.recovery.core.rules.decision.admission import with_admissions
+from services.recovery.core.rules.decision.decision import Action, Decision, DecisionInput, Row, Wait
+from services.recovery.core.rules.decision.directory import find_importing_writer, find_sole_writer
+from services.recovery.core.rules.decision.standbys import request_standby_moves
+from services.recovery.core.rules.decision.upstreams import find_upstreams_to_record, request_upstream_repairs
 from services.recovery.core.rules.dispatch import dispatch_calls
 from services.recovery.core.rules.drift import update_drift
 from services.recovery.core.rules.rules import NOTES, OF_PRIMARY, PUBLICATIONS, REPAIRS, WRITERS, Call, Table
-from services.recovery.core.safety.degradation import compute_degrade_deadline
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 

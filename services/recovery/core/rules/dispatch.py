@@ -11,21 +11,21 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from services.recovery.core.advice import refusal
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import instance_of
-from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Wait
-from services.recovery.core.decision.directory import keeps_primary, why_superseded
-from services.recovery.core.decision.earlier_recoveries import may_pass_cooldown
-from services.recovery.core.decision.evidence import is_finding_current
-from services.recovery.core.decision.gates import build_blocked_finding, find_first_blocker, select_gates
 from services.recovery.core.model.change import ChangeKind
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.situation import instance_of
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.operations import Degrade
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.safety.durability import find_awaited_servers, has_other_acknowledger
+from services.recovery.core.procedures.safety.durability import find_awaited_servers, has_other_acknowledger
+from services.recovery.core.rules.advice import refusal
+from services.recovery.core.rules.decision.decision import Action, Decision, DecisionInput, Wait
+from services.recovery.core.rules.decision.directory import keeps_primary, why_superseded
+from services.recovery.core.rules.decision.earlier_recoveries import may_pass_cooldown
+from services.recovery.core.rules.decision.evidence import is_finding_current
+from services.recovery.core.rules.decision.gates import build_blocked_finding, find_first_blocker, select_gates
 from services.shared.registry.policy import Mode
 
 _LONG_TERM_BLOCKERS: Final = (

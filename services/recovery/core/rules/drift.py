@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from services.recovery.core.cluster.classify import State
-from services.recovery.core.cluster.drift import select_spreading_drift, spread_primary_drift
-from services.recovery.core.cluster.member import Member, is_receiving
-from services.recovery.core.cluster.skips import with_skip_trace
-from services.recovery.core.cluster.stops import has_conflict, has_passed_conflict
-from services.recovery.core.decision import evidence
-from services.recovery.core.decision.decision import DecisionInput
-from services.recovery.core.servers.positions import get_executed, get_received
-from services.recovery.core.servers.record import MemberRecord, StopCause
-from services.recovery.core.servers.replicate_from import has_filters
+from services.recovery.core.model.cluster.classify import State
+from services.recovery.core.model.cluster.drift import select_spreading_drift, spread_primary_drift
+from services.recovery.core.model.cluster.member import Member, is_receiving
+from services.recovery.core.model.cluster.skips import with_skip_trace
+from services.recovery.core.model.cluster.stops import has_conflict, has_passed_conflict
+from services.recovery.core.model.servers.positions import get_executed, get_received
+from services.recovery.core.model.servers.record import MemberRecord, StopCause
+from services.recovery.core.model.servers.replicate_from import has_filters
+from services.recovery.core.rules.decision import evidence
+from services.recovery.core.rules.decision.decision import DecisionInput
 from services.shared.topology.drift import Cause, Drift, Drifts
 from services.shared.topology.role import Role
 

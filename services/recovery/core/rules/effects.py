@@ -6,19 +6,19 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from services.recovery.core.advice import divergence, outage, split_brain
-from services.recovery.core.cluster.classify import State
-from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.stops import classify_stop
-from services.recovery.core.decision import evidence
-from services.recovery.core.decision.decision import Action, DecisionInput, Row, Wait
-from services.recovery.core.decision.earlier_recoveries import has_pending_io_stop
-from services.recovery.core.decision.evidence import lacks_purged
+from services.recovery.core.model.cluster.classify import State
+from services.recovery.core.model.cluster.member import Member
+from services.recovery.core.model.cluster.stops import classify_stop
+from services.recovery.core.model.servers.record import MemberRecord, StopCause
+from services.recovery.core.model.servers.replicate_from import UNKNOWN_HOST_ERROR
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.safety.degradation import why_degrade
+from services.recovery.core.rules.advice import divergence, outage, split_brain
 from services.recovery.core.rules.conditions import build_rejoin_action
-from services.recovery.core.safety.degradation import why_degrade
-from services.recovery.core.servers.record import MemberRecord, StopCause
-from services.recovery.core.servers.replicate_from import UNKNOWN_HOST_ERROR
+from services.recovery.core.rules.decision import evidence
+from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row, Wait
+from services.recovery.core.rules.decision.earlier_recoveries import has_pending_io_stop
+from services.recovery.core.rules.decision.evidence import lacks_purged
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.role import Role

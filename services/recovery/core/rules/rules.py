@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
-from services.recovery.core.cluster.classify import NEW_PROCESS, State
-from services.recovery.core.cluster.member import Member
-from services.recovery.core.decision.decision import Action, DecisionInput, Row, Wait
+from services.recovery.core.model.cluster.classify import NEW_PROCESS, State
+from services.recovery.core.model.cluster.member import Member
+from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.rules import conditions, effects
-from services.recovery.core.servers.record import MemberRecord
+from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row, Wait
 from services.shared.topology.role import REPLACED, Role
 
 Condition = Callable[[Member, DecisionInput], bool]

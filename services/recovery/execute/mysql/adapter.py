@@ -11,8 +11,8 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from services.recovery.core.model.binary_logs import LogFile
-from services.recovery.core.servers.commit_times import Commit
-from services.recovery.core.servers.inventory import TableChange
+from services.recovery.core.model.servers.commit_times import Commit
+from services.recovery.core.model.servers.inventory import TableChange
 from services.recovery.execute.executor import StepExecutor
 from services.recovery.execute.mysql import queries, tables
 from services.recovery.execute.mysql.commit_times import commits_backwards

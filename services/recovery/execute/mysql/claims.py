@@ -13,7 +13,12 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NoReturn
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.safety.other_groups import Claim, OtherGroup, choose_claimed_servers, find_other_group
+from services.recovery.core.procedures.safety.other_groups import (
+    Claim,
+    OtherGroup,
+    choose_claimed_servers,
+    find_other_group,
+)
 from services.recovery.execute.mysql import claim_locks
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.errors import MysqlError

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Final
 
-from services.recovery.core.servers.commit_times import Commit, NoMatch
+from services.recovery.core.model.servers.commit_times import Commit, NoMatch
 from services.recovery.export.transactions import connected
 from services.shared.mysql.binlog import HEADER, MAGIC, Kind, commit_times
 from services.shared.mysql.connect import ConnectionSettings

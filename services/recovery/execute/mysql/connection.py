@@ -12,7 +12,6 @@ from datetime import timedelta
 from itertools import product
 from typing import Final
 
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.operations import (
     EnableEvent,
     Kill,
@@ -22,6 +21,7 @@ from services.recovery.core.model.operations import (
     SetSemiSync,
     StartReplica,
 )
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.mysql.claim_locks import build_foreign_holder, identify_group
 from services.recovery.execute.session import READ_TIMEOUT, Ahead, LockAttempt, Session

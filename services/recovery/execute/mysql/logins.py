@@ -15,12 +15,12 @@ from typing import Final, NamedTuple, NoReturn
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.cluster.starts import Start, find_start
+from services.recovery.core.model.cluster.starts import Start, find_start
 from services.recovery.core.model.operations import ExpectPassword
+from services.recovery.core.model.servers.inventory import why_not_cloned
+from services.recovery.core.model.steps.promote import find_stopped_events, move_events_operations
 from services.recovery.core.procedures.rebuild import uses_clone_plugin
 from services.recovery.core.procedures.upstream import list_password_checks
-from services.recovery.core.servers.inventory import why_not_cloned
-from services.recovery.core.steps.promote import find_stopped_events, move_events_operations
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration

@@ -23,9 +23,9 @@ from typing import Final
 from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.operations import StartReplica, Threads
+from services.recovery.core.model.servers.record import SavedFlushing
 from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, QuerySession, ServerDetails
-from services.recovery.core.servers.record import SavedFlushing
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.connection import SqlSession
 from services.recovery.execute.mysql.tables import open_memory_tables

@@ -7,7 +7,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.servers.inventory import Table
+from services.recovery.core.model.servers.inventory import Table
 from services.recovery.execute.mysql.connection import SqlSession
 from services.shared.mysql.dialect import SYSTEM_DATABASES, identifier, literal
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed

@@ -20,7 +20,6 @@ from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import hook_pb2 as pb
 from primacy.recovery.v1 import hook_pb2_grpc
 
-from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.hooks import (
     NO_HOOKS,
     CallService,
@@ -35,8 +34,9 @@ from services.recovery.core.model.hooks import (
     with_output,
 )
 from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.steps.hook import HookCommand
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.model.steps.hook import HookCommand
+from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.integrations.hooks.webhook import WebPoster
 from services.recovery.integrations.traces.spans import trace_headers
 from services.recovery.messages.convert import keys_to_proto, recovery_to_proto

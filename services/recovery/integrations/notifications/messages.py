@@ -13,12 +13,12 @@ from primacy.advice.v1.advice_pb2 import Advice
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2
 
-from services.recovery.core.decision.earlier_recoveries import COOLDOWN_EXCEPTION
-from services.recovery.core.decision.healing import MAX_PER_HOUR
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.rules.decision.earlier_recoveries import COOLDOWN_EXCEPTION
+from services.recovery.core.rules.decision.healing import MAX_PER_HOUR
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.verdict import (
     find_worst_condition,

@@ -12,8 +12,8 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import ClusterCache, NodeState
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.health.routers import report_misconfigured
 from services.recovery.integrations.proxysql.rows import (
     OFFLINE_HARD,

@@ -33,7 +33,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Self
 
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.shared.topology.instance import is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster

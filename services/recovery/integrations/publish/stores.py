@@ -26,9 +26,9 @@ import grpc
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.engine.lease import LeaseGuard, to_nanoseconds
 from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.procedures.engine.lease import LeaseGuard, to_nanoseconds
 from services.recovery.integrations.publish.etcd import EtcdStore
 from services.recovery.integrations.publish.key_value_entries import (
     ENDPOINT,

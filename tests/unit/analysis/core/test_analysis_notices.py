@@ -14,7 +14,7 @@ from services.analysis.core.kinds import NOTICES, RULE_KINDS, Notice, Severity
 from services.analysis.core.notices import Notices, check_cluster
 from services.analysis.core.registry import Consequences, EndedRecovery, RivalLoss
 from services.analysis.core.view import ClusterContext, ClusterView
-from services.recovery.core.advice.advise import ADVISERS
+from services.recovery.core.rules.advice.advise import ADVISERS
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ApplierWorker, ReplicationChannel, ThreadState, Upstream, UpstreamState

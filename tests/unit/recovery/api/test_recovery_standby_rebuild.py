@@ -10,9 +10,9 @@ from primacy.recovery.v1 import cluster_pb2
 
 from services.recovery.api.cluster_server import ClusterServicer
 from services.recovery.controller.declarations import Declarations
-from services.recovery.core.decision.standby_declarations import describe_rebuild, find_members_to_rebuild
 from services.recovery.core.model.errors import DeclarationRefused
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
+from services.recovery.core.rules.decision.standby_declarations import describe_rebuild, find_members_to_rebuild
 from services.shared.runtime.rpc.authorization import RoleMissing
 from services.shared.runtime.security import roles
 from services.shared.runtime.security.callers import Caller, set_caller

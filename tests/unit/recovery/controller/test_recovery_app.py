@@ -8,7 +8,6 @@ from typing import Any, Final
 import pytest
 
 from lab.eventually import eventually
-from services.recovery.core.decision.attempts import RecoveryFilter
 from services.recovery.core.model.errors import (
     NoActionableFinding,
     NoPromotionCandidate,
@@ -20,6 +19,7 @@ from services.recovery.core.model.finding import BlockerKind, ConsensusLeader
 from services.recovery.core.model.plan import CandidateVerdict
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.recovery.core.rules.decision.attempts import RecoveryFilter
 from services.shared.advice.advice import by_hand
 from services.shared.registry.policy import Mode, Policy
 from services.shared.runtime.clock import utc_now

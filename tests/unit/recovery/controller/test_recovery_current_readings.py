@@ -7,10 +7,10 @@ from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.controller.current_readings import CurrentReadings
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.steps.freeze import FreezeCommand
+from services.recovery.core.model.steps.freeze import FreezeCommand
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading, Suspicion
 from tests.support.recovery.executor import FakeExecutor

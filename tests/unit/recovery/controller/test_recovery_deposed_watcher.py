@@ -15,8 +15,8 @@ import pytest
 from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item
 from services.recovery.core.model.plan import ExtraTransactions
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.servers.record import ClusterRecord
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Mode, Policy
 from services.shared.topology.instance import Instance

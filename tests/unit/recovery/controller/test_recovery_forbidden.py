@@ -8,10 +8,10 @@ import pytest
 
 from lab.eventually import eventually
 from services.consensus.core.state.commands import Command
-from services.recovery.core.decision.gates import parse_consensus_refusal
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryState
+from services.recovery.core.rules.decision.gates import parse_consensus_refusal
 from tests.support.machine_script import Script, origin
 from tests.support.recovery.machine_journal import MachineJournal
 from tests.support.recovery.node import Node, dead_primary, quiet, running

@@ -13,8 +13,8 @@ from primacy.consensus.v1 import consensus_pb2
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.messages.convert import leadership_from_proto
 from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from lab.eventually import eventually
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.engine.machine import RecoveryMachine
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import LossState, PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.core.procedures.reopen import plan_writable
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from lab.eventually import eventually
-from services.recovery.core.engine.lease import add_clock_drift_ns
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.steps.fence import FenceCommand
-from services.recovery.core.steps.freeze import FreezeCommand
+from services.recovery.core.model.steps.fence import FenceCommand
+from services.recovery.core.model.steps.freeze import FreezeCommand
+from services.recovery.core.procedures.engine.lease import add_clock_drift_ns
 from services.shared.runtime.clock import boottime_ns
 from tests.support.recovery.node import Node, dead_primary, quiet, running
 

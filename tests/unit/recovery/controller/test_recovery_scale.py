@@ -15,9 +15,9 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport
 from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item
 from services.recovery.controller.loop import MAX_REPEATED
-from services.recovery.core.decision.notes import build_publication_notes
 from services.recovery.core.model.recovery import JournalRecord
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord, StopCause
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, StopCause
+from services.recovery.core.rules.decision.notes import build_publication_notes
 from services.recovery.health.group import GroupView
 from services.recovery.health.monitor import HealthMonitor
 from services.shared.registry.items import Scope

@@ -9,7 +9,7 @@ import pytest
 from primacy.consensus.v1.registry_pb2 import DurabilityState, Written
 
 from services.recovery.controller.stored_times import with_stable_cluster_times, with_stable_registry_times
-from services.recovery.core.servers.record import ClusterRecord, EffectKind, MemberRecord, Pause, ServerEffect
+from services.recovery.core.model.servers.record import ClusterRecord, EffectKind, MemberRecord, Pause, ServerEffect
 from services.shared.mapping import time_to_proto
 from services.shared.registry.items import Registry
 from services.shared.topology.key import InstanceKey

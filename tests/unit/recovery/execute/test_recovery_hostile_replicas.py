@@ -19,9 +19,9 @@ from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.operations import EnableEvent, SetReadOnly
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.step import Step, StepKind, StepState
-from services.recovery.core.steps.command import Command
-from services.recovery.core.steps.promote import PromoteCommand, PromoteResult
-from services.recovery.core.steps.rebuild import CopyCommand, clone_operations
+from services.recovery.core.model.steps.command import Command
+from services.recovery.core.model.steps.promote import PromoteCommand, PromoteResult
+from services.recovery.core.model.steps.rebuild import CopyCommand, clone_operations
 from services.recovery.execute.accounts import Credentials, ReplicationAccount
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlExecutor, MysqlSession
 from services.recovery.execute.promote import promote

@@ -17,8 +17,8 @@ from typing import Any
 from lab.eventually import eventually
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.step import Step, StepKind, StepState
-from services.recovery.core.steps.fence import FenceCommand
-from services.recovery.core.steps.rebuild import CopyCommand
+from services.recovery.core.model.steps.fence import FenceCommand
+from services.recovery.core.model.steps.rebuild import CopyCommand
 from services.recovery.execute.executor import StepExecutor
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlExecutor, MysqlSession
 from services.recovery.execute.settings import ExecutorSettings

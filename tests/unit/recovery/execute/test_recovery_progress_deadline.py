@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.steps.applier import ApplierCommand
-from services.recovery.core.steps.command import Command
+from services.recovery.core.model.steps.applier import ApplierCommand
+from services.recovery.core.model.steps.command import Command
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.execute.waiting import ProgressDeadline
 from tests.support.recovery.driven import Journal, drive
 from tests.support.recovery.topologies import NOW
-from tests.unit.recovery.core.engine.test_recovery_machine import fleet_of_three, recovery
+from tests.unit.recovery.core.procedures.engine.test_recovery_machine import fleet_of_three, recovery
 from tests.unit.recovery.core.procedures.test_recovery_switchover import fleet_of_three as healthy_fleet
 from tests.unit.recovery.core.procedures.test_recovery_switchover import recovery as switchover
 

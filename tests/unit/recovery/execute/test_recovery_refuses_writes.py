@@ -11,8 +11,8 @@ import pytest
 
 from services.recovery.core.model.operations import DEFAULT_DIALECT, Operation, SetReadOnly, SetSemiSync
 from services.recovery.core.model.step import StepKind, StepState, make_step
-from services.recovery.core.steps.fence import FenceCommand
-from services.recovery.core.steps.promote import PromoteCommand, promote_step
+from services.recovery.core.model.steps.fence import FenceCommand
+from services.recovery.core.model.steps.promote import PromoteCommand, promote_step
 from services.recovery.execute.fence import release_commits
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits

@@ -20,9 +20,9 @@ from services.ctl.views.status import health_lines
 from services.recovery.api.recovery_server import HealthServicer
 from services.recovery.clients.nodes import hook_problems
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.advice.problem import Problem
 from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.model.servers.record import ClusterRecord
+from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.health.accounts import (
     ReplicationUser,
     find_account_problems,

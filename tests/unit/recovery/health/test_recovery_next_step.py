@@ -9,8 +9,8 @@ import pytest
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2 as pb
 
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.servers.option_files import OptionFile
+from services.recovery.core.model.cluster.situation import Situation
+from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.health.next_step import Installation, advise_next_step
 from services.shared.group_version import GroupVersion
 from services.shared.registry.policy import Durability, Mode, Policy

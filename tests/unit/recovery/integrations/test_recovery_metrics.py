@@ -14,7 +14,7 @@ from services.recovery.controller.state import NodeState
 from services.recovery.core.model.hooks import HookCall, HookFacts, HookOutcome, HookPoint
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.steps.publish import StoreCommand
+from services.recovery.core.model.steps.publish import StoreCommand
 from services.recovery.integrations.health_metrics import add_health_gauges
 from services.recovery.integrations.reporter import SideEffectMetrics, make_gauges
 from services.shared.runtime.clock import boottime_ns, utc_now

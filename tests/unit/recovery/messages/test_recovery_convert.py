@@ -12,11 +12,9 @@ from primacy.consensus.v1 import journal_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.recovery.v1 import topology_pb2 as change_methods_pb2
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.engine import dry_run
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.change import ChangeKind
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -28,6 +26,8 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepState
+from services.recovery.core.procedures.engine import dry_run
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.core.procedures.failover import plan_failover
 from services.recovery.messages.convert import (
     finding_from_proto,

@@ -9,19 +9,19 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import Operation, PersistOptions, PersistVariable, SetReadOnly, dialect_of
 from services.recovery.core.model.step import Step, StepKind
+from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.reconcile import WRITE_OPTION_FILE, timers_step
-from services.recovery.core.safety.startup_options import (
+from services.recovery.core.procedures.safety.startup_options import (
     build_required_options,
     describe_needed_lines,
     get_writable_option_file,
     plan_file_update,
 )
-from services.recovery.core.steps.change import change_step
 from services.shared.mysql.option_file import is_permitted
 from services.shared.mysql.settable import SETTABLE
 from services.shared.topology.instance import Instance

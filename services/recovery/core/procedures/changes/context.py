@@ -9,8 +9,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import describe_unreachable, list_sources_above
 from services.recovery.core.model.binary_logs import LogFile, RunningCopy
 from services.recovery.core.model.change import (
     ChangeKind,
@@ -20,6 +18,8 @@ from services.recovery.core.model.change import (
     LeftOut,
     Refused,
 )
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.situation import describe_unreachable, list_sources_above
 from services.recovery.core.model.step import Step, number_steps
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel

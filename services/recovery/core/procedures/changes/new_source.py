@@ -11,8 +11,6 @@ from contextlib import nullcontext, suppress
 from dataclasses import replace
 from types import MappingProxyType
 
-from services.recovery.core.candidates.choice import choose_source
-from services.recovery.core.candidates.outcome import predict_outcome
 from services.recovery.core.model import sequences
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
 from services.recovery.core.model.operations import (
@@ -25,7 +23,11 @@ from services.recovery.core.model.operations import (
     dialect_of,
     render_sql,
 )
+from services.recovery.core.model.servers.replicate_from import with_tls_if_offered
 from services.recovery.core.model.step import Step
+from services.recovery.core.model.steps.change import change_step
+from services.recovery.core.procedures.candidates.choice import choose_source
+from services.recovery.core.procedures.candidates.outcome import predict_outcome
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.replication import was_running
 from services.recovery.core.procedures.repoint import (
@@ -43,9 +45,7 @@ from services.recovery.core.procedures.repoint import (
     plan_move_by_gtid,
     plan_move_by_position,
 )
-from services.recovery.core.safety.durability import is_acknowledging
-from services.recovery.core.servers.replicate_from import with_tls_if_offered
-from services.recovery.core.steps.change import change_step
+from services.recovery.core.procedures.safety.durability import is_acknowledging
 from services.shared.mysql.change_source import LATER
 from services.shared.mysql.foreign_writes import foreign_writes
 from services.shared.topology.channel import ReplicationChannel, ThreadState

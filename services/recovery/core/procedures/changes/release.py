@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.operations import (
     Operation,
     ResetPersisted,
@@ -19,11 +19,11 @@ from services.recovery.core.model.operations import (
     dialect_of,
     render_sql,
 )
+from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.reconcile import WRITE_OPTION_FILE
-from services.recovery.core.safety.durability import STOCK_TIMEOUT
-from services.recovery.core.safety.startup_options import get_writable_option_file
-from services.recovery.core.steps.change import change_step
+from services.recovery.core.procedures.safety.durability import STOCK_TIMEOUT
+from services.recovery.core.procedures.safety.startup_options import get_writable_option_file
 from services.shared.mysql.option_file import unmanaged
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.topology.instance import Instance

@@ -21,7 +21,9 @@ from services.recovery.core.model.operations import (
     dialect_of,
 )
 from services.recovery.core.model.sequences import get_channel_name
+from services.recovery.core.model.servers.record import StopCause
 from services.recovery.core.model.step import Step
+from services.recovery.core.model.steps.change import change_step, start_step, stop_step
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.repoint import (
     change_source_step,
@@ -30,11 +32,9 @@ from services.recovery.core.procedures.repoint import (
     check_move_by_gtid,
     check_server_id,
 )
+from services.recovery.core.procedures.safety.durability import is_acknowledging
+from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.procedures.upstream import renew_password_operations
-from services.recovery.core.safety.durability import is_acknowledging
-from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.core.servers.record import StopCause
-from services.recovery.core.steps.change import change_step, start_step, stop_step
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule

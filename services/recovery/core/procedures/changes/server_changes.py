@@ -11,8 +11,8 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Final
 
-from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import (
     MAX_INJECTED,
     InjectEmpty,
@@ -22,12 +22,16 @@ from services.recovery.core.model.operations import (
     WaitForClients,
     dialect_of,
 )
+from services.recovery.core.model.servers.positions import get_executed, subtract
+from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.safety.durability import plan_semi_sync_before_writes
-from services.recovery.core.safety.no_avoidable_loss import why_abandons
-from services.recovery.core.safety.single_writer import find_possible_writers, why_never_writable, why_second_writer
-from services.recovery.core.servers.positions import get_executed, subtract
-from services.recovery.core.steps.change import change_step
+from services.recovery.core.procedures.safety.durability import plan_semi_sync_before_writes
+from services.recovery.core.procedures.safety.no_avoidable_loss import why_abandons
+from services.recovery.core.procedures.safety.single_writer import (
+    find_possible_writers,
+    why_never_writable,
+    why_second_writer,
+)
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role

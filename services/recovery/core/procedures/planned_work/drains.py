@@ -19,14 +19,16 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.candidates.outcome import why_no_acknowledger
-from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.cluster.situation import Situation, describe_unreachable, instance_of
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.planned_work import DrainedServer
+from services.recovery.core.model.servers.positions import get_executed, get_lag, get_received, subtract_if_known
+from services.recovery.core.model.servers.replicate_from import has_filters
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.candidates.outcome import why_no_acknowledger
 from services.recovery.core.procedures.planned_work.moves import (
     Change,
     CloseSessions,
@@ -38,9 +40,8 @@ from services.recovery.core.procedures.planned_work.moves import (
     Waiting,
 )
 from services.recovery.core.procedures.planned_work.upgrades import list_login_warnings, require_logins
-from services.recovery.core.procedures.switchover import plan_switchover
-from services.recovery.core.safety.degradation import find_replicas_in_service
-from services.recovery.core.safety.durability import (
+from services.recovery.core.procedures.safety.degradation import find_replicas_in_service
+from services.recovery.core.procedures.safety.durability import (
     STOCK_TIMEOUT,
     choose_semi_sync,
     drain_suspends_stored_wait,
@@ -49,9 +50,8 @@ from services.recovery.core.safety.durability import (
     is_acknowledging,
     is_only_replica_drained,
 )
-from services.recovery.core.safety.startup_options import build_required_options, describe_needed_lines
-from services.recovery.core.servers.positions import get_executed, get_lag, get_received, subtract_if_known
-from services.recovery.core.servers.replicate_from import has_filters
+from services.recovery.core.procedures.safety.startup_options import build_required_options, describe_needed_lines
+from services.recovery.core.procedures.switchover import plan_switchover
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
 from services.shared.registry.durability import why_not_in_force

@@ -9,15 +9,15 @@ from datetime import datetime, timedelta
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import ClusterHealth
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.errant import ErrantContent, may_have_harmless_errant
-from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.change import ChangeRequest
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.errant import ErrantContent, may_have_harmless_errant
+from services.recovery.core.model.cluster.situation import Situation, instance_of
 from services.recovery.core.model.planned_work import DrainedServer, PlannedWork
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.servers.positions import get_executed
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.software import Software
-from services.recovery.core.servers.positions import get_executed
-from services.recovery.core.servers.record import ClusterRecord
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -15,7 +15,7 @@ from datetime import timedelta
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.cluster.situation import describe_unreachable, instance_of
+from services.recovery.core.model.cluster.situation import describe_unreachable, instance_of
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import Roll
 from services.recovery.core.procedures.planned_work import upgrades
@@ -27,7 +27,7 @@ from services.recovery.core.procedures.planned_work.drains import (
     wait_for_acknowledgers,
 )
 from services.recovery.core.procedures.planned_work.moves import JobContext, Move, Store, Waiting
-from services.recovery.core.safety.startup_options import get_writable_option_file, is_ended_by_restart
+from services.recovery.core.procedures.safety.startup_options import get_writable_option_file, is_ended_by_restart
 from services.shared.registry.items import moment
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance

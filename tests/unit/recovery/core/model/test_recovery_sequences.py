@@ -9,7 +9,7 @@ import pytest
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import Operations, StartReplica, StopReplica
-from services.recovery.core.steps.reconnect import reconnect_step
+from services.recovery.core.model.steps.reconnect import reconnect_step
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from tests.support.recovery.topologies import P, key, replica

@@ -24,12 +24,12 @@ from services.recovery.core.model.operations import (
     with_running_threads,
 )
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
-from services.recovery.core.steps.apply import apply_step
-from services.recovery.core.steps.catch_up import catch_up_step
-from services.recovery.core.steps.fence import fence_step
-from services.recovery.core.steps.freeze import freeze_steps
-from services.recovery.core.steps.repoint import repoint_step
-from services.recovery.core.steps.restore import restore_steps
+from services.recovery.core.model.steps.apply import apply_step
+from services.recovery.core.model.steps.catch_up import catch_up_step
+from services.recovery.core.model.steps.fence import fence_step
+from services.recovery.core.model.steps.freeze import freeze_steps
+from services.recovery.core.model.steps.repoint import repoint_step
+from services.recovery.core.model.steps.restore import restore_steps
 from services.recovery.messages.convert import step_from_proto, step_to_proto
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance

@@ -7,16 +7,16 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan
-from services.recovery.core.procedures.rebuild import plan_rebuild
-from services.recovery.core.servers.copies import (
+from services.recovery.core.model.servers.copies import (
     BY_AGENTS,
     CopyHost,
     format_copy_progress,
     list_earlier_primaries_gtids,
     why_files_unusable,
 )
+from services.recovery.core.procedures.rebuild import plan_rebuild
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.server import Flavor, MariadbGtidState, ServerSettings

@@ -3,7 +3,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core.servers.replicate_from import describe_changed_settings, list_unread_settings
+from services.recovery.core.model.servers.replicate_from import describe_changed_settings, list_unread_settings
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.key import InstanceKey
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.recovery.core.servers.replicate_from import why_not_replicate_from, with_tls_if_offered
+from services.recovery.core.model.servers.replicate_from import why_not_replicate_from, with_tls_if_offered
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, TlsProfile
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.operations import SetSemiSync, dialect_of
 from services.recovery.core.model.recovery import Recovery, SemiSyncSource
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.planning import choose_kind_if_dead

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.topology.channel import ThreadState
 from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet

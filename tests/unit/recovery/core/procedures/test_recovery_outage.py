@@ -9,11 +9,11 @@ import pytest
 
 from services.recovery.core.model.operations import SetSemiSync
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.model.steps.repoint import BacklogResult
 from services.recovery.core.procedures.outage import estimate_failure_time, record_outage
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.servers.record import ClusterRecord
-from services.recovery.core.steps.repoint import BacklogResult
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.server import CommitWait, SemiSync, WaitCause
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, SEEN, P, cluster_of, primary, replica

@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from services.recovery.core.model.plan import CandidateVerdict, LossState
+from services.recovery.core.model.servers.positions import subtract, union_all
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.servers.positions import subtract, union_all
 from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ThreadState

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance

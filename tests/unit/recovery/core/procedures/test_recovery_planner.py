@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.engine import dry_run
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import CandidateVerdict, PlanRefusal, Refusal
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.steps.fence import fence_step
+from services.recovery.core.model.steps.fence import fence_step
+from services.recovery.core.procedures.engine import dry_run
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import SemiSync

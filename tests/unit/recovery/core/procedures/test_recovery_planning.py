@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import CandidateVerdict, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
 from services.recovery.core.procedures.planning import choose_kind_if_dead

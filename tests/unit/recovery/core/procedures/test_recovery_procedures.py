@@ -11,12 +11,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.engine.machine import PROCEDURES, RecoveryMachine
 from services.recovery.core.model.change import ChangeKind, ChangePlan
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import ResetReplica, SetReadOnly, StartReplica, StopReplica, Threads
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
+from services.recovery.core.model.servers.positions import has_applied_relay_log, with_relay_log_applied
 from services.recovery.core.model.step import (
     RecoveryKind,
     RecoveryState,
@@ -26,9 +26,9 @@ from services.recovery.core.model.step import (
     make_step,
     number_steps,
 )
+from services.recovery.core.model.steps.command import Command
+from services.recovery.core.procedures.engine.machine import PROCEDURES, RecoveryMachine
 from services.recovery.core.procedures.planning import plan_recovery
-from services.recovery.core.servers.positions import has_applied_relay_log, with_relay_log_applied
-from services.recovery.core.steps.command import Command
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
 from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.channel import ThreadState

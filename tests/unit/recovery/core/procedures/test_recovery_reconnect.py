@@ -7,15 +7,15 @@ from datetime import timedelta
 from typing import Any, Final
 
 from lab.nodes.registry_items import setting_item
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.decision.earlier_recoveries import PAUSE
-from services.recovery.core.decision.gates import find_first_blocker
-from services.recovery.core.decision.registry_gates import GateContext
-from services.recovery.core.engine.dry_run import plan
-from services.recovery.core.engine.machine import RecoveryMachine
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
+from services.recovery.core.procedures.engine.dry_run import plan
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
+from services.recovery.core.rules.decision.earlier_recoveries import PAUSE
+from services.recovery.core.rules.decision.gates import find_first_blocker
+from services.recovery.core.rules.decision.registry_gates import GateContext
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import effective_policy
 from services.shared.topology.channel import ThreadState

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.decision.notes import build_final_notes
 from services.recovery.core.model.plan import ExtraTransactions, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState, number_steps
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.safety.durability import FOREVER
+from services.recovery.core.procedures.safety.durability import FOREVER
+from services.recovery.core.rules.decision.notes import build_final_notes
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import (
     ChannelSettings,

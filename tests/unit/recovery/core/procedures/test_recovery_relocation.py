@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from tests.support.recovery.driven import Crash, Journal, drive, resumed

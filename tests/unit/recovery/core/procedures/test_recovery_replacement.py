@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import CandidateVerdict, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.recovery.core.procedures.engine.dry_run import plan
 from services.recovery.core.procedures.planning import plan_recovery
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import BinlogPosition, ThreadState

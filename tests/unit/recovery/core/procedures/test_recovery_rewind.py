@@ -17,19 +17,19 @@ from services.recovery.api.recovery_server import ERROR_DOMAIN, ERRORS
 from services.recovery.controller import with_agents
 from services.recovery.controller.deposed_watcher import DeposedWatcher
 from services.recovery.controller.state import NodeState
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.drift import needs_row_check
-from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.drift import needs_row_check
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.servers.agents import AgentFailed, AgentRefused
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.recovery.core.model.steps.fence import lock_out_step
+from services.recovery.core.model.steps.rewind import CheckRowsCommand
 from services.recovery.core.procedures.rewind import check_rewound_rows, kill_for_rewind
 from services.recovery.core.procedures.run import Abort, Run
-from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
-from services.recovery.core.servers.agents import AgentFailed, AgentRefused
-from services.recovery.core.servers.record import ClusterRecord, MemberRecord
-from services.recovery.core.steps.fence import lock_out_step
-from services.recovery.core.steps.rewind import CheckRowsCommand
+from services.recovery.core.procedures.safety.rewind import why_no_rewind, why_tail_stays
+from services.recovery.core.rules.decision.notes import UNTIL_ACKNOWLEDGED
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.registry.policy import Policy
 from services.shared.runtime.config.settings import ServiceSettings

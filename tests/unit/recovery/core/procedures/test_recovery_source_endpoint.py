@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.servers.replicate_from import (
+from services.recovery.core.model.servers.replicate_from import (
     choose_source_endpoint,
     may_be_in_lookup,
     needs_address,

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from services.recovery.core.cluster.situation import Situation, as_read_bottom_up
+from services.recovery.core.model.cluster.situation import Situation, as_read_bottom_up
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.standby import plan_standby_move
 from services.shared.topology.channel import ThreadState

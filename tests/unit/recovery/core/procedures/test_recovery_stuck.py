@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import LossState, PromotionCandidate, Refusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.registry.policy import DEFAULT_POLICY, LossRule, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.failover import plan_failover

@@ -9,15 +9,15 @@ from typing import Any, Final
 
 import pytest
 
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.engine import dry_run
-from services.recovery.core.engine.machine import RecoveryMachine
+from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.recovery import PromotionPosition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
+from services.recovery.core.model.steps.applier import ApplierCommand
+from services.recovery.core.model.steps.command import Command
+from services.recovery.core.procedures.engine import dry_run
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.core.procedures.switchover import get_client_wait
-from services.recovery.core.steps.applier import ApplierCommand
-from services.recovery.core.steps.command import Command
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.decision.decision import Decision
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.model.servers.record import ClusterRecord
+from services.recovery.core.rules.decision.decision import Decision
 from services.shared.group_version import GroupVersion
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.identity import mariadb_server_uuid

@@ -11,18 +11,11 @@ import pytest
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from lab.nodes.registry_items import downtime_item, registry_after
-from services.recovery.core.cluster.classify import find_new_setback
-from services.recovery.core.decision.decision import Decision, Row
-from services.recovery.core.decision.declarations import declare_resume
-from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED, make_placeholder_uuid, with_back_off
+from services.recovery.core.model.cluster.classify import find_new_setback
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
-from services.recovery.core.model.step import STOP_PENDING, RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.rules import decide
-from services.recovery.core.rules.rules import TABLES
-from services.recovery.core.safety.durability import FOREVER
-from services.recovery.core.servers.record import (
+from services.recovery.core.model.servers.record import (
     Closure,
     ClusterRecord,
     MemberRecord,
@@ -30,7 +23,14 @@ from services.recovery.core.servers.record import (
     ReplacedPrimary,
     StopCause,
 )
-from services.recovery.core.steps.reconnect import reconnect_step
+from services.recovery.core.model.step import STOP_PENDING, RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.steps.reconnect import reconnect_step
+from services.recovery.core.procedures.safety.durability import FOREVER
+from services.recovery.core.rules import decide
+from services.recovery.core.rules.decision.decision import Decision, Row
+from services.recovery.core.rules.decision.declarations import declare_resume
+from services.recovery.core.rules.decision.notes import UNTIL_ACKNOWLEDGED, make_placeholder_uuid, with_back_off
+from services.recovery.core.rules.rules import TABLES
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Durability, LossRule, Mode, Policy
 from services.shared.runtime.clock import utc_now

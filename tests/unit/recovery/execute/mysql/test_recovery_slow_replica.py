@@ -10,8 +10,8 @@ from datetime import timedelta
 import pytest
 
 from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.freeze import FreezeCommand, freeze_steps
-from services.recovery.core.steps.promote import PromoteCommand, promote_step
+from services.recovery.core.model.steps.freeze import FreezeCommand, freeze_steps
+from services.recovery.core.model.steps.promote import PromoteCommand, promote_step
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings

@@ -9,11 +9,11 @@ from typing import Final
 import pytest
 
 from lab.eventually import eventually
-from services.recovery.core.decision.detections import Detections, build_detection_call
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.hooks import HookPoint, OnFailure
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.rules.decision.detections import Detections, build_detection_call
 from services.shared.topology.findings import FindingKind
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
 from tests.support.recovery.side_effect_handlers import FakeCompanion, hook, side_effect_handlers

@@ -23,7 +23,6 @@ from primacy.recovery.v1 import hook_pb2_grpc
 
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority
-from services.recovery.core.engine.lease import to_nanoseconds
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.hooks import (
     Action,
@@ -38,8 +37,9 @@ from services.recovery.core.model.hooks import (
 )
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.steps.command import Command
-from services.recovery.core.steps.hook import HookCommand
+from services.recovery.core.model.steps.command import Command
+from services.recovery.core.model.steps.hook import HookCommand
+from services.recovery.core.procedures.engine.lease import to_nanoseconds
 from services.recovery.integrations.hooks.caller import HookCaller, open_hook_channel
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.clock import boottime_ns

@@ -16,7 +16,7 @@ from lab.nodes.registry_items import registry_of
 from lab.proxy import TcpProxy
 from services.ctl.views.proxysql import preview_lines
 from services.recovery.core.model.recovery import JournalRecord
-from services.recovery.core.servers.record import Closure, ClusterRecord, Drain
+from services.recovery.core.model.servers.record import Closure, ClusterRecord, Drain
 from services.recovery.health.routers import find_misrouted, find_update_problems, select_doubtful_routes
 from services.recovery.integrations.proxysql.reach import Reach
 from services.recovery.integrations.proxysql.rows import (

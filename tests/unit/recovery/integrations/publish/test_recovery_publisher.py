@@ -13,7 +13,7 @@ from datetime import timedelta
 import pytest
 
 from lab.eventually import eventually
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.integrations.publish.key_value_entries import announcements
 from services.recovery.integrations.publish.ports import StoreUnavailable
 from services.recovery.integrations.publish.stores import StorePublisher, system_resolver

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.integrations.publish.key_value_entries import (
     Announcement,
     Newer,

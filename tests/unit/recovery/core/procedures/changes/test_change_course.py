@@ -8,12 +8,12 @@ import pytest
 from primacy.recovery.v1 import recovery_pb2
 from primacy.recovery.v1.recovery_pb2 import TopologyChange
 
-from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.operations import SkipEventGroup, StartReplica, StopReplica
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.model.steps.command import Command, StepResult
+from services.recovery.core.procedures.engine.machine import Actions, RecoveryMachine
 from services.recovery.messages.convert import change_to_proto, recovery_from_proto, recovery_to_proto
 from tests.support.recovery.driven import resumed
 from tests.support.recovery.topologies import CLUSTER, NOW, key, primary, snapshot

@@ -10,9 +10,9 @@ import pytest
 
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest, ServerFix
 from services.recovery.core.model.operations import ExpectSource, WaitForReplication
+from services.recovery.core.model.servers.record import MemberRecord, StopCause
 from services.recovery.core.procedures.changes.context import ChangeContext, QuerySession, ServerDetails
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.servers.record import MemberRecord, StopCause
 from services.shared.topology.channel import ChannelSettings, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.role import Role

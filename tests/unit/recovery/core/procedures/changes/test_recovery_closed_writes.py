@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRequest
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.servers.record import Closure
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.servers.record import Closure
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.topology.instance import Instance
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, P, cluster_of, primary, record_of, replica
 

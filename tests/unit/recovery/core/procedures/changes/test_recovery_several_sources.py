@@ -9,11 +9,11 @@ import pytest
 
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.plan import Refusal
+from services.recovery.core.model.servers.positions import find_gtids_from_other_sources
 from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.recovery.core.model.steps.repoint import RepointCommand, repoint_step
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.servers.positions import find_gtids_from_other_sources
-from services.recovery.core.steps.repoint import RepointCommand, repoint_step
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings

@@ -1,0 +1,56 @@
+"""Determines whether a MariaDB server will start read-only. Pure.
+
+A server that starts writable acknowledges commits that no replica has, until primacy fences it. MariaDB has no
+`SET PERSIST`, and shows the startup value of `read_only` only until a statement sets it, as each promotion does. So
+there are two kinds of evidence: the option file that an agent keeps, and a start that a node has observed. The record
+keeps the latter. A server without evidence may start writable.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from services.recovery.core.model.servers.option_files import OptionFile
+from services.recovery.core.model.servers.record import MemberRecord
+from services.shared.topology.instance import Instance
+from services.shared.topology.process import ProcessMatch, match_process
+from services.shared.topology.server import Flavor
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """The value of `read_only` with which a mysqld process has started."""
+
+    process: int
+    is_read_only: bool
+
+
+def find_start(server: Instance) -> Start | None:
+    """Return how a MariaDB server has started; None if its configuration was not read, or no longer shows that."""
+    options = server.settings.startup_options if server.settings and server.flavor is Flavor.MARIADB else ()
+    values = (option.removeprefix("read_only=") for option in options if option.startswith("read_only="))
+    return next((Start(server.process, value != "OFF") for value in values), None)
+
+
+def with_start(record: MemberRecord, server: Instance | None, start: Start | None) -> MemberRecord:
+    """Return a member's record with an observed start, if that is the start of its present process `server`."""
+    if server is None or start is None or match_process(server, start.process) is not ProcessMatch.SAME:
+        return record
+    return replace(
+        record, starts_read_only=start.is_read_only, writable_process=0 if start.is_read_only else start.process
+    )
+
+
+def has_started_writable(record: MemberRecord, server: Instance) -> bool:
+    return match_process(server, record.writable_process) is ProcessMatch.SAME
+
+
+def will_start_read_only(record: MemberRecord, server: Instance, file: OptionFile | None) -> bool:
+    """Return whether there is evidence that the next start of a MariaDB server is read-only.
+
+    `file` is the option file of its agent. It needs no restart to count, because the next start reads it. It does not
+    count if the server has started writable despite it, as when the command line overrides it.
+    """
+    if file is None or file.options.get("read_only") != "ON":
+        return record.starts_read_only
+    return file.is_pending_restart("read_only") or not has_started_writable(record, server)

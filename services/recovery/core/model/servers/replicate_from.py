@@ -1,0 +1,290 @@
+"""Decides whether one instance may replicate from another: the first refusal is returned.
+
+Lag, downtime, errant GTIDs and data centre do not matter here; `candidates/outcome.py`, which knows the GTID sets,
+checks whether the source still has the transactions that the replica lacks.
+
+A re-point must not change any setting of the channel; differences between two readings are reported.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import fields, replace
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.model.operations import dialect_of
+from services.recovery.core.model.servers.positions import (
+    find_channel,
+    get_purged,
+    has_applied_relay_log,
+    subtract_if_known,
+)
+from services.shared.advice.replication import NEW_SERVER_ID
+from services.shared.mysql.extra_transactions import would_skip, written_past
+from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
+from services.shared.registry.policy import DEFAULT_POLICY, Policy
+from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters, ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey, is_address
+from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
+from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.sources import ancestry_of
+
+FORMAT_ORDER: Final = {"STATEMENT": 0, "MIXED": 1, "ROW": 2}
+"""The order of binary log formats. A replica with a binary log cannot replicate from a source with a later format."""
+_NO_FILTERS: Final = ReplicationFilters()
+UNKNOWN_HOST_ERROR: Final = 2005
+"""The error of an IO thread that cannot resolve the name of its source."""
+
+
+def rank_binlog_format(instance: Instance) -> int:
+    """Return the place of a server's binary log format in `FORMAT_ORDER`. An unknown format comes last."""
+    return FORMAT_ORDER.get(instance.binlog_format.upper(), len(FORMAT_ORDER))
+
+
+def rejects_row_events(replica: Instance) -> bool:
+    """Return whether the applier of a replica stops at a row event, with error 1666. MariaDB applies it in any case."""
+    logs_replicated_changes = replica.log_bin and replica.log_replica_updates
+    return (
+        bool(logs_replicated_changes)
+        and replica.flavor is not Flavor.MARIADB
+        and replica.binlog_format.upper() == "STATEMENT"
+    )
+
+
+def list_filters(instance: Instance) -> list[ReplicationFilters | None]:
+    """Return the replication filters of each channel, with None for a channel whose settings were not read."""
+    return [channel.settings.filters if channel.settings is not None else None for channel in instance.channels]
+
+
+def has_filters(instance: Instance) -> bool | None:
+    """Return whether a server has replication filters, or None if its settings were not read."""
+    filters = list_filters(instance)
+    if any(channel_filters is not None and channel_filters != _NO_FILTERS for channel_filters in filters):
+        return True
+    return None if None in filters else False
+
+
+def get_configured_delay(instance: Instance) -> timedelta:
+    """Return the largest configured delay of an instance's channels; zero without channels."""
+    return max((channel.sql_delay for channel in instance.channels), default=timedelta())
+
+
+def with_tls_if_offered(template: ReplicationChannel, members: Iterable[Instance]) -> ReplicationChannel:
+    """Return the template for a new channel, with TLS if every member has it: any of them may become its source."""
+    if template.tls or {member.has_tls for member in members} - {None} != {True}:
+        return template
+    # The TLS options of the template were never in use, so they may not work.
+    return replace(template, tls=True, settings=template.settings and replace(template.settings, tls_profile=None))
+
+
+def refuses_auto_position(source: Instance, replica: Instance) -> bool:
+    """Return whether a replica needs `gtid_mode = ON` on a source that lacks it. `ON_PERMISSIVE` is not enough."""
+    return source.allows_anonymous and any(channel.gtid_positioning for channel in replica.channels)
+
+
+def _list_refusals(replica: Instance, source: Instance, policy: Policy, promoted: bool) -> Iterator[str]:
+    if replica.key == source.key:
+        yield "it is the same instance"
+    if not source.log_bin:
+        yield f"{source.key} has no binary log"
+    if source.channels_in_use and not source.log_replica_updates and not promoted:
+        yield f"{source.key} does not log replicated changes"
+    if not policy.lower_replica_version_allowed and replica.version_numbers < source.version_numbers:
+        yield f"its version {replica.version} is lower than {source.version} of {source.key}"
+    logs_replicated_changes = replica.log_bin and replica.log_replica_updates
+    # MIXED is MariaDB's default, so its clusters pass through this state while they restart with ROW.
+    logs_any_format = replica.flavor is Flavor.MARIADB and replica.binlog_format.upper() == "MIXED"
+    if logs_replicated_changes and not logs_any_format and rank_binlog_format(replica) < rank_binlog_format(source):
+        yield f"its binary log format {replica.binlog_format} does not allow {source.binlog_format} of {source.key}"
+    if policy.verify_replication_filters and has_filters(source) and has_filters(replica) is False:
+        yield f"{source.key} has replication filters, and it has none"
+    if replica.server_id and replica.server_id == source.server_id:
+        yield f"it has the same server ID {replica.server_id} as {source.key}"
+    if refuses_auto_position(source, replica):
+        yield f"it uses GTID auto-positioning, but the gtid_mode of {source.key} is {source.gtid_mode}, not ON"
+    # MariaDB has no server UUID; primacy derives one from the server ID and the endpoint.
+    if replica.flavor is not Flavor.MARIADB and replica.server_uuid and replica.server_uuid == source.server_uuid:
+        yield f"it has the same server UUID as {source.key}"
+    # MariaDB connects without TLS then. MySQL 5.7 may offer its replicas versions of TLS that primacy does not use.
+    offers_no_tls = source.has_tls is False and source.flavor is not Flavor.MARIADB and source.version_numbers >= (8, 0)
+    if offers_no_tls and replica.has_tls and any(channel.tls for channel in replica.channels_in_use):
+        yield f"its channel requires TLS, and {source.key} has no certificate"
+    source_delay = get_configured_delay(source)
+    if get_configured_delay(replica) < source_delay and source_delay > policy.reasonable_maintenance_lag:
+        yield f"{source.key} is delayed by {source_delay.total_seconds():g} s, more than it"
+
+
+def why_not_replicate_from(
+    replica: Instance, source: Instance, policy: Policy = DEFAULT_POLICY, *, promoted: bool = False
+) -> str:
+    """Return why a replica may not replicate from a source, or "" if it may.
+
+    Args:
+        promoted: True if the source is about to be promoted, after which it logs all its changes.
+    """
+    return next(_list_refusals(replica, source, policy, promoted), "")
+
+
+def find_id_twin(snapshot: TopologySnapshot, replica: Instance, source: InstanceKey) -> InstanceKey | None:
+    """Return a server with the ID of a replica, whose transactions would reach the replica through `source`.
+
+    A replica discards each event with its own server ID, and only an equal ID of its direct source is an error. The
+    primary counts even if `source` does not replicate from it now: a former primary will, after its rejoin.
+    """
+    direct = snapshot.at(source)
+    above = () if direct is None else (direct, *ancestry_of(direct, snapshot.at).servers)
+    primaries = (member for member in snapshot.members(replica.cluster_id) if member.role is Role.PRIMARY)
+    for server in (*above, *primaries):
+        if server.key != replica.key and 0 != replica.server_id == server.server_id:
+            return server.key
+    return None
+
+
+def why_would_discard(snapshot: TopologySnapshot, replica: Instance, source: InstanceKey) -> str:
+    """Return why a replica would discard transactions that come through `source`, with the remedy; else ""."""
+    if (twin := find_id_twin(snapshot, replica, source)) is None:
+        return ""
+    remedy = NEW_SERVER_ID.format(server=replica.key)
+    return f"{replica.key} would discard the transactions of {twin}, which has the same server ID: {remedy}"
+
+
+def would_be_refused(replica_gtids: GtidSet, source: Instance, source_gtids: GtidSet) -> bool:
+    """Return whether a MySQL source is certain to refuse a replica with these transactions (error 1236).
+
+    The source refuses in two cases:
+
+    - The replica needs purged transactions. For example, it has 1-40, and the source has purged 1-50.
+    - The source has lost transactions with its own UUID. For example, it has 1-90, and the replica has 1-100.
+    """
+    if not isinstance(replica_gtids, MysqlGtidSet):
+        return False
+    purged_gtids = get_purged(source)
+    return bool(
+        subtract_if_known(replica_gtids.only_uuids([source.server_uuid]), source_gtids)
+        or (purged_gtids and subtract_if_known(purged_gtids, replica_gtids))
+    )
+
+
+def why_out_of_order(
+    replica: Instance, source: Instance, snapshot: TopologySnapshot, inherited: Mapping[InstanceKey, str]
+) -> str:
+    """Return why a replica would skip transactions of a source, with the remedy, or "" if it would skip none.
+
+    Args:
+        inherited: See `ClusterRecord.inherited` and `would_skip`.
+    """
+    remedy = "it needs a rebuild"
+    if passed_gtids := written_past(replica, source):
+        return f"it has written past {passed_gtids} of {source.key}, and would skip it: {remedy}"
+    for endpoint, promoted_state in inherited.items():
+        if (former := snapshot.at(endpoint)) is not None and would_skip(replica, source, former, promoted_state):
+            risk = "transactions of a former primary after newer ones, and this server would skip some"
+            if source.state_before_writes is None:  # Discovery reads it at the first write, which a step may see first.
+                return f"{source.key} may have logged {risk}; if a later attempt is refused too, {remedy}"
+            return f"{source.key} has logged {risk}: {remedy}"
+    return ""
+
+
+def choose_source_endpoint(
+    replica: Instance,
+    source: InstanceKey,
+    snapshot: TopologySnapshot,
+    lookup_hangs: Callable[[InstanceKey], bool] = lambda _: False,
+) -> InstanceKey:
+    """Return the endpoint at which a replica should connect to a source: the host name, or the IP address.
+
+    A name that resolves on the nodes may fail or hang on the replica. So the result is the IP address if the replica's
+    channel already uses an address, or cannot resolve its name for the source. If the replica has no channel, the
+    channels of the other cluster members decide. A channel that verifies the host name always gets the name.
+
+    Args:
+        lookup_hangs: Returns whether DNS lookups hang. An IO thread cannot be stopped during a lookup, so a name could
+            only be replaced after the replica's resolver has given up, which takes 10 to 30 s each time.
+    """
+    server = snapshot.at(source)
+    if server is None or server.address is None or server.key != source:
+        return source
+    model_servers = [replica] if replica.channels else snapshot.members(server.cluster_id)
+    channels = [channel for model_server in model_servers for channel in model_server.channels if channel.names_source]
+    if any(_verifies_host_name(channel, replica) for channel in channels):
+        return source
+    if any(channel.source == source and channel.io_errno == UNKNOWN_HOST_ERROR for channel in channels):
+        return server.address
+    if channels:
+        uses_names = not all(is_address(channel.endpoint.host) for channel in channels)
+    else:  # The only replica was promoted: the endpoints of the former primary show what that replica used.
+        uses_names = not any(is_address(endpoint.host) for endpoint in (replica.key, *replica.other_endpoints))
+    return source if uses_names and not lookup_hangs(source) else server.address
+
+
+def needs_address(replica: Instance, source: Instance, snapshot: TopologySnapshot) -> bool:
+    """Return whether commits wait for a replica that cannot resolve the name of its source, and could use the address.
+
+    Otherwise a replica keeps its name and waits for DNS, because an address may change later.
+    """
+    if len(replica.channels) != 1 or not (source.semi_sync.lacks_replicas and source.semi_sync.source_status):
+        return False
+    (channel,) = replica.channels
+    if (channel.io_state, channel.io_errno) != (ThreadState.CONNECTING, UNKNOWN_HOST_ERROR) or channel.runs_until:
+        return False
+    has_applied_all = channel.sql_state is ThreadState.ON and has_applied_relay_log(replica, source.key)
+    has_address = is_address(choose_source_endpoint(replica, source.key, snapshot).host)
+    return bool(replica.semi_sync.replica_enabled and has_applied_all and has_address)
+
+
+def may_be_in_lookup(replica: Instance, source: InstanceKey) -> bool:
+    """Return whether a DNS lookup is the likely reason that a replica has not stopped for several seconds.
+
+    An IO thread looks up its source when it reconnects. A semi-synchronous one of MariaDB does so again as it stops,
+    to kill its session there. A running applier with work is the likelier reason: a lock may block it.
+    """
+    channel = find_channel(replica, source)
+    if channel is None or is_address(channel.endpoint.host) or channel.endpoint.is_loopback:
+        return False
+    if channel.io_state is ThreadState.OFF:
+        return False
+    return channel.sql_state is ThreadState.OFF or has_applied_relay_log(replica, source) is True
+
+
+def _verifies_host_name(channel: ReplicationChannel, replica: Instance) -> bool:
+    """Return whether a replica with the settings of a channel accepts only a certificate for the host that it names.
+
+    Since MariaDB 11.4, every channel verifies by default. Without a CA, it checks the name only if the operating system
+    trusts the certificate, which no server reports. That is rare, so it is assumed not to be the case.
+    """
+    profile = channel.settings and channel.settings.tls_profile
+    if not (channel.tls and profile and profile.verify_server_certificate):
+        return False
+    return bool(profile.ca_file or profile.ca_path) or not dialect_of(replica).verifies_by_password
+
+
+def describe_changed_settings(before: ReplicationChannel, after: ReplicationChannel) -> tuple[str, ...]:
+    """Return every changed setting as `name: before -> after`, except the source and the position.
+
+    A setting that is missing in one of the readings is not compared.
+    """
+    pairs: list[tuple[str, object, object]] = [
+        ("tls", before.tls, after.tls),
+        ("delay", before.sql_delay, after.sql_delay),
+        ("heartbeat period", before.heartbeat_period, after.heartbeat_period),
+        ("GTID positioning", before.using_gtid.lower(), after.using_gtid.lower()),
+    ]
+    if before.settings is not None and after.settings is not None:
+        old, new = before.settings, after.settings
+        names = [field.name for field in fields(ChannelSettings)]
+        pairs += [(name.replace("_", " "), getattr(old, name), getattr(new, name)) for name in names]
+    # Each entry is (name, before, after); None means that the value was not read.
+    differing = [pair for pair in pairs if None not in pair and pair[1] != pair[2]]
+    return tuple(f"{name}: {_format_setting(old)} -> {_format_setting(new)}" for name, old, new in differing)
+
+
+def _format_setting(value: object) -> str:
+    return f"{value.total_seconds():g} s" if isinstance(value, timedelta) else str(value)
+
+
+def list_unread_settings(channel: ReplicationChannel) -> tuple[str, ...]:
+    """Return the unknown settings that a re-point would reset because they cannot be named in the statement."""
+    return ("heartbeat period",) if channel.heartbeat_period is None else ()

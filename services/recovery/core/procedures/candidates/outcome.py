@@ -1,0 +1,612 @@
+"""Predicts the outcome of promoting a replica: its data, the replicas that follow it, and whether it can commit. Pure.
+
+A failover, a switchover and a dry run all use `predict_outcome`. The same rules decide which replicas send semi-sync
+acknowledgements. See `docs/reference/safety.md#the-choice-of-a-replica`.
+
+Replicas are compared by the transactions that they have *received*: as GTID sets, or by file and offset if they do not
+use GTID auto-positioning. A *donor* is a replica from which the candidate fetches missing transactions before its
+promotion. A replica is *lost* if it cannot replicate after the promotion.
+
+Example of the GTID sets in `ReplicaSet`. The primary has the UUID `p`. db2 has received p:1-100, and has written e:1
+itself. db3 has received p:1-105.
+
+    holdings[db2].everything   p:1-100,e:1   all that db2 has executed or received
+    holdings[db2].errant       e:1           the part that the primary never had
+    holdings[db2].replicated   p:1-100       the part that came from the primary
+    histories[db2]             p:1-100       `replicated`, plus "errant" GTIDs of `p` that the primary lost in a crash
+    available_gtids            p:1-105       the union of all histories; unreachable replicas have none
+    missing_gtids[db2]         p:101-105     `available_gtids` without `everything`
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import timedelta
+from functools import cached_property
+
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.drift import select_spreading_drift
+from services.recovery.core.model.cluster.situation import Situation
+from services.recovery.core.model.cluster.stops import STOPPED
+from services.recovery.core.model.operations import Threads
+from services.recovery.core.model.servers.commit_times import why_cannot_match
+from services.recovery.core.model.servers.positions import (
+    ReplicaTransactions,
+    classify_transactions,
+    find_own_transactions,
+    get_executed,
+    get_failover_source,
+    get_lag,
+    get_purged,
+    get_received,
+    get_received_position,
+    get_unapplied,
+    has_applied_relay_log,
+    intersect,
+    make_empty_set,
+    subtract,
+    subtract_if_known,
+    union,
+    union_all,
+)
+from services.recovery.core.model.servers.replicate_from import (
+    get_configured_delay,
+    has_filters,
+    list_filters,
+    rejects_row_events,
+    why_not_replicate_from,
+)
+from services.recovery.core.procedures.candidates.eligibility import (
+    check_location,
+    check_policy,
+    why_applier_failed,
+    why_no_gtid,
+    why_no_source,
+)
+from services.shared.group_version import GroupVersion
+from services.shared.mysql.extra_transactions import Has, logged_alone
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.registry.durability import is_remote, may_acknowledge
+from services.shared.registry.policy import Durability, LossRule, Policy
+from services.shared.topology.drift import Drifts, Use, drift_text
+from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+from services.shared.topology.value import altered
+
+
+@dataclass(frozen=True)
+class ReplicaSet:
+    """A primary that is to be replaced, and its replicas.
+
+    Attributes:
+        replicas: The direct replicas, reachable or not. In a failover, this includes the replicas of a dead
+            intermediate replica that are presented as direct ones; see `Situation.replicas`.
+        indirect: The replicas of `replicas`.
+        stuck: Replicas that do not apply their relay log, with the reason.
+        without_donor: Replicas that must not use a donor, for example because an earlier attempt has failed.
+        is_switchover: The candidate first gets everything from the primary itself.
+        promotes: False if the candidate stays a replica, and only becomes the source of the others.
+        stopped: The replicas with threads that stay stopped; see `Situation.get_threads_to_keep_stopped`.
+        in_backup: The stopped replicas whose SQL thread a failover may start, to use them as candidate or donor.
+    """
+
+    failed: Instance
+    replicas: Sequence[Instance]
+    cluster: Cluster
+    indirect: Sequence[Instance] = ()
+    stuck: Mapping[InstanceKey, str] = field(default_factory=dict)
+    without_donor: frozenset[InstanceKey] = frozenset()
+    is_switchover: bool = False
+    promotes: bool = True
+    stopped: Mapping[InstanceKey, Threads] = field(default_factory=dict)
+    in_backup: frozenset[InstanceKey] = frozenset()
+
+    @classmethod
+    def of(cls, situation: Situation) -> ReplicaSet:
+        replicas = situation.replicas
+        direct = {situation.failed, *(replica.key for replica in replicas)}
+        below = (server for replica in replicas for server in situation.snapshot.direct_replicas(replica.key))
+        indirect = [server for server in below if server.key not in direct]
+        stopped = {
+            server.key: threads
+            for server in (*replicas, *indirect)
+            if (threads := situation.get_threads_to_keep_stopped(server))
+        }
+        stopped_servers = (server for server in (*replicas, *indirect) if server.key in stopped)
+        return cls(
+            situation.primary,
+            replicas,
+            situation.cluster,
+            indirect,
+            situation.stuck,
+            situation.passed_over,
+            stopped=stopped,
+            in_backup=frozenset(server.key for server in stopped_servers if situation.is_stopped_for_backup(server)),
+        )
+
+    @property
+    def policy(self) -> Policy:
+        return self.cluster.policy
+
+    @cached_property
+    def flavor(self) -> Flavor:
+        """The flavor of the primary or, if that is unknown, of most replicas."""
+        flavors = (replica.flavor for replica in self.replicas if replica.flavor is not None)
+        return self.failed.flavor or next((flavor for flavor, _ in Counter(flavors).most_common(1)), Flavor.MYSQL)
+
+    @cached_property
+    def reachable(self) -> Sequence[Instance]:
+        return [replica for replica in self.replicas if replica.reading.last_check_valid]
+
+    @cached_property
+    def by_gtid(self) -> bool:
+        """Whether any reachable replica uses GTID auto-positioning, so that it can change its source at any point.
+
+        Also True if no replica is reachable.
+        """
+        reachable = self.reachable
+        return not reachable or any(not why_no_gtid(replica, self.failed.key, self.flavor) for replica in reachable)
+
+    @cached_property
+    def holdings(self) -> Mapping[InstanceKey, ReplicaTransactions]:
+        """The transactions of each of `replicas`, as last read; unknown for a replica of another flavor."""
+        replicas, failed = self.replicas, self.failed
+        uuids = [replica.server_uuid for replica in replicas]
+        # The sets of single-source siblings show which transactions of a multi-source replica came from the primary.
+        has_multi_source = any(len(replica.channels) > 1 for replica in replicas)
+        single_source_gtids = (
+            [get_received(replica, failed.key) for replica in replicas if len(replica.channels) == 1]
+            if has_multi_source
+            else ()
+        )
+        return {
+            replica.key: classify_transactions(replica, failed, uuids, single_source_gtids)
+            if replica.flavor is self.flavor
+            else ReplicaTransactions(None, None)
+            for replica in replicas
+        }
+
+    @cached_property
+    def histories(self) -> Mapping[InstanceKey, GtidSet]:
+        """The transactions of the primary on each reachable replica whose position is known."""
+        histories = {}
+        for replica in self.reachable:
+            holding = self.holdings[replica.key]
+            if holding.replicated is None:
+                continue
+            histories[replica.key] = holding.replicated
+            if holding.errant and isinstance(holding.everything, MysqlGtidSet):
+                # Discovery reports the transactions that a primary lost in a crash as errant.
+                written = holding.everything.only_uuids(filter(None, [self.failed.server_uuid]))
+                histories[replica.key] = union(holding.replicated, written)
+        return histories
+
+    @cached_property
+    def available_gtids(self) -> GtidSet:
+        """All transactions of the primary that reachable replicas have."""
+        return union_all(self.flavor, self.histories.values())
+
+    @cached_property
+    def has_complete_replica(self) -> bool:
+        """Whether a direct replica is known to have the rows of all its transactions."""
+        return any(self.cluster.may_lack_rows(replica) is False for replica in self.replicas)
+
+    @cached_property
+    def immovable(self) -> Mapping[InstanceKey, str]:
+        """The replicas that can follow no candidate, with the reason."""
+        return {replica.key: why for replica in self.replicas if (why := self._why_immovable(replica))}
+
+    def _why_immovable(self, replica: Instance) -> str:
+        if not replica.reading.last_check_valid:
+            return "unreachable: " + (replica.reading.error or "its last probe failed")
+        if replica.key in self.stuck:
+            return "its relay log has changes that it has not applied"
+        if replica.key in self.stopped and not self.by_gtid:
+            return f"{STOPPED}, and without GTID it must have all changes first"
+        return why_no_gtid(replica, self.failed.key, self.flavor) if self.by_gtid else ""
+
+    @cached_property
+    def missing_gtids(self) -> Mapping[InstanceKey, GtidSet]:
+        """The available transactions that each direct replica lacks, if its position is known."""
+        gtids_by_replica = ((key, holding.everything) for key, holding in self.holdings.items())
+        return {key: subtract(self.available_gtids, gtids) for key, gtids in gtids_by_replica if gtids is not None}
+
+    def measure_gap(self, replica: Instance) -> int | None:
+        """Return how far a direct replica is behind the most advanced one; None = unknown.
+
+        The unit is transactions if the replicas use GTIDs, and a reachable replica has at least one of the primary.
+        Otherwise file positions are compared, and the result is the number of reachable replicas that are ahead.
+        """
+        if self.by_gtid:
+            missing_gtids = self.missing_gtids.get(replica.key)
+            if missing_gtids is None:
+                return None
+            if self.available_gtids:
+                return missing_gtids.count()
+        # Without GTIDs, or with only empty GTID sets, file positions alone can tell the replicas apart.
+        position = get_received_position(replica, self.failed.key)
+        if position is None:
+            return 0 if self.by_gtid else None  # No replica received anything, so none is behind.
+        other_positions = (get_received_position(other, self.failed.key) for other in self.reachable)
+        return sum(1 for other in other_positions if other is not None and other.follows(position))
+
+    def has_errant(self, replica: Instance) -> bool:
+        """Return whether a replica has errant transactions, also if its MariaDB position has passed them."""
+        if (holding := self.holdings.get(replica.key)) is None:
+            return bool(replica.errant_gtid_set)
+        if holding.errant or replica.mariadb_gtid_state is None:
+            return bool(holding.errant)
+        return bool(logged_alone(replica, [self.failed, *(other for other in self.reachable if other is not replica)]))
+
+    def is_slow(self, replica: Instance) -> bool:
+        """Return whether a replica needs a long time to apply its relay log; an unknown lag counts as long."""
+        source = get_failover_source(replica, self.failed.key)
+        lag = get_lag(replica, source)
+        return (lag is None or lag > self.policy.reasonable_maintenance_lag) and has_applied_relay_log(
+            replica, source
+        ) is False
+
+    def is_worth_waiting_for(self, replica: Instance) -> bool:
+        """Return whether a failover should wait for a replica to apply its relay log, however long that takes.
+
+        Under strict durability, only semi-sync replicas are worth the wait. If only an asynchronous replica has
+        received a transaction, no client has seen that transaction committed.
+        """
+        policy = self.policy
+        if policy.is_strict:
+            return may_acknowledge(replica) or replica.key in self.cluster.acknowledgers
+        return policy.loss_rule is not LossRule.AVAILABILITY_FIRST
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The predicted result of promoting one candidate.
+
+    Attributes:
+        donor: None if the candidate needs no donor, or no replica can serve as its donor.
+        drift: The data drift that the candidate gets together with the donor's transactions.
+        gtids: The candidate's transactions at the promotion; None if unknown.
+        behind: How far the candidate then still is behind the reachable replicas, in the unit of
+            `ReplicaSet.measure_gap`; 0 if unknown. It only compares candidates: `estimate_loss` states the loss.
+        sources: The new source of each replica that is not lost: the candidate, or else the donor.
+        lost: The lost replicas, with the reason.
+        why_commits_wait: Why commits would hang after the promotion; empty if they would complete.
+        degrades: Commits would complete only because the policy lets them continue without a replica.
+        is_slow: The candidate or its donor needs more than `reasonable_maintenance_lag` to apply its relay log.
+    """
+
+    candidate: Instance
+    donor: Instance | None
+    drift: Drifts
+    gtids: GtidSet | None
+    behind: int
+    sources: Mapping[InstanceKey, InstanceKey]
+    lost: Mapping[InstanceKey, str]
+    why_commits_wait: str
+    degrades: bool
+    is_slow: bool
+
+
+def predict_outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
+    """Return what the promotion of a direct or indirect replica would lead to, whether policy allows it or not."""
+    donor, gtids = _choose_donor(replica_set, candidate)
+    sources, lost = {}, {}
+    for replica in replica_set.replicas:
+        if replica.key == candidate.key:
+            continue
+        if why := _why_lost(replica_set, replica, candidate, gtids):
+            lost[replica.key] = why
+        else:
+            sources[replica.key] = candidate.key
+    # A replica that cannot follow the candidate may still follow the donor, for example if the candidate has purged
+    # binary logs that the replica needs.
+    if donor is not None and donor.key in sources and donor.key not in replica_set.stopped:
+        for replica in replica_set.replicas:
+            if replica.key in lost and not _why_lost(replica_set, replica, donor, gtids, stays_replica=True):
+                sources[replica.key] = donor.key
+                del lost[replica.key]
+
+    if gtids is not None and replica_set.by_gtid and replica_set.available_gtids:
+        behind = subtract(replica_set.available_gtids, gtids).count()
+    elif replica_set.is_switchover:  # The candidate first gets everything from the primary.
+        behind = 0
+    else:
+        # There are no GTID sets to compare, so use the gap of the server whose position the candidate reaches. An
+        # unknown gap becomes 0, which does not claim that nothing is lost: `choose_candidate` normally refuses such a
+        # replica, and `estimate_loss` reports an unknown loss if it is promoted nevertheless.
+        behind = replica_set.measure_gap(donor or candidate) or 0
+    is_slow = replica_set.is_slow(candidate) or (
+        donor is not None and donor.key in sources and replica_set.is_slow(donor)
+    )
+    why_commits_wait = _why_commits_wait(replica_set, candidate, sources)
+    degrades = bool(why_commits_wait) and replica_set.policy.may_degrade and not candidate.fails_writes
+    drift = () if donor is None else get_drift_from_donor(donor, candidate, replica_set.cluster)
+    return Outcome(
+        candidate, donor, drift, gtids, behind, sources, lost, "" if degrades else why_commits_wait, degrades, is_slow
+    )
+
+
+# Transactions that the candidate gets.
+
+
+def _choose_donor(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instance | None, GtidSet | None]:
+    """Return the donor that gives a candidate the most, and the transactions that the candidate then has.
+
+    The donor is None if the candidate needs none, or no usable replica would give it more. The transactions are None if
+    the candidate's position is unknown. The donor of an indirect candidate is always its own source.
+    """
+    if candidate.key not in replica_set.holdings:  # An indirect replica continues to read from its source.
+        source = next(replica for replica in replica_set.replicas if replica.key in candidate.sources)
+        own_gtids = get_executed(candidate)
+        return source, _add_donor_gtids(replica_set, candidate, own_gtids, source) if own_gtids is not None else None
+    own_gtids = replica_set.holdings[candidate.key].everything
+    if own_gtids is None or not replica_set.by_gtid or not replica_set.missing_gtids[candidate.key]:
+        return None, own_gtids
+    if replica_set.is_switchover:
+        return None, union(own_gtids, replica_set.available_gtids)
+    if candidate.key in replica_set.without_donor:
+        return None, own_gtids
+
+    def rank_donor(donor: Instance) -> tuple[object, ...]:
+        gain = subtract(replica_set.histories[donor.key], own_gtids).count()
+        has_drift = bool(get_drift_from_donor(donor, candidate, replica_set.cluster))
+        has_errant, is_stopped = bool(replica_set.holdings[donor.key].errant), donor.key in replica_set.stopped
+        return -gain, has_drift, has_errant, is_stopped, replica_set.is_slow(donor), donor.key
+
+    best: tuple[Instance | None, GtidSet] = None, own_gtids
+    ahead = (
+        replica
+        for replica in replica_set.reachable
+        if subtract(replica_set.histories.get(replica.key, own_gtids), own_gtids)
+    )
+    for donor in sorted(ahead, key=rank_donor):
+        missing_count = subtract(replica_set.available_gtids, best[1]).count()
+        if not missing_count:
+            break
+        if not why_no_donor(donor, candidate, replica_set.failed, replica_set.cluster):
+            combined_gtids = _add_donor_gtids(replica_set, candidate, own_gtids, donor)
+            if subtract(replica_set.available_gtids, combined_gtids).count() < missing_count:
+                best = donor, combined_gtids
+    return best
+
+
+def _add_donor_gtids(replica_set: ReplicaSet, candidate: Instance, own_gtids: GtidSet, donor: Instance) -> GtidSet:
+    """Return the transactions of a candidate after it has fetched from a donor.
+
+    The donor's relay log counts only if the donor will apply it, and can then replicate from the candidate.
+    """
+    donor_gtids = replica_set.holdings[donor.key].everything or own_gtids
+    combined_gtids = union(own_gtids, donor_gtids)
+    if _waits_for_relay_log(replica_set, donor) and not _why_lost(replica_set, donor, candidate, combined_gtids):
+        return combined_gtids
+    return union(own_gtids, subtract_if_known(donor_gtids, get_unapplied(donor, replica_set.failed.key)))
+
+
+def can_pass_on_last_write(replica_set: ReplicaSet, replica: Instance, outcome: Outcome) -> bool:
+    """Return whether the candidate would also get a new transaction that only `replica` has received."""
+    candidate = outcome.candidate
+    if replica.key == candidate.key:
+        return True
+    follows = outcome.sources.get(replica.key) == candidate.key and candidate.key in replica_set.holdings
+    is_donor = follows and not why_no_donor(replica, candidate, replica_set.failed, replica_set.cluster)
+    return is_donor and _waits_for_relay_log(replica_set, replica)
+
+
+def _waits_for_relay_log(replica_set: ReplicaSet, donor: Instance) -> bool:
+    """Return whether a failover waits until a donor has applied its relay log."""
+    if donor.key not in replica_set.in_backup and _why_not_applied(replica_set, donor):
+        return False
+    if not replica_set.is_slow(donor) or replica_set.is_worth_waiting_for(donor):
+        return True
+    # Wait for a donor that could be promoted, which would take as long, but not for a reporting or backup replica.
+    return (
+        not replica_set.cluster.why_banned(donor)
+        and check_policy(donor, replica_set.failed, replica_set.failed.key, replica_set.policy) is None
+    )
+
+
+def _why_not_applied(replica_set: ReplicaSet, replica: Instance) -> str:
+    """Return why a server that stays a replica does not apply its relay log now; empty if it does."""
+    if get_configured_delay(replica):
+        return "it is a delayed replica"
+    if replica.key in replica_set.stopped:
+        return STOPPED
+    return replica_set.stuck.get(replica.key) or why_applier_failed(replica, replica_set.failed.key)
+
+
+def get_drift_from_donor(donor: Instance, candidate: Instance, cluster: Cluster) -> Drifts:
+    """Return the drift that a candidate gets if it catches up from a donor."""
+    return select_spreading_drift(cluster.drift_of(donor), None if donor.key in candidate.sources else candidate)
+
+
+def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluster: Cluster) -> str:
+    """Return why a candidate cannot fetch the primary's transactions from the binary log of a replica; else empty.
+
+    The applier of the donor, its promotion rule and its site do not matter. Nor does a higher version: the transactions
+    come from the primary, whose other transactions the candidate has applied. For the binary log format, see
+    `procedures/row_events.py`.
+    """
+    channels = (*donor.channels, *candidate.channels)
+    if len(channels) != 2 or not all(channel.gtid_positioning for channel in channels):
+        return "both need exactly one channel, with GTID auto-positioning"
+    if donor.key in cluster.hands_off:
+        return cluster.hands_off[donor.key]
+    own_causes = {drift.cause for drift in cluster.drift_of(candidate) if drift.handling.replicates}
+    new_drift = (drift for drift in get_drift_from_donor(donor, candidate, cluster) if drift.cause not in own_causes)
+    if forbidden := drift_text(drift for drift in new_drift if drift.handling.donor is Use.NEVER):
+        return forbidden
+    if has_filters(donor) and list_filters(donor) != list_filters(candidate):
+        return "its replication filters exclude some changes"
+    if donor.log_filters not in ("", primary.log_filters):
+        return f"its binary log omits some changes ({donor.log_filters})"
+    # A promotion of the donor would have spread its errant transactions too, unless policy forbids that promotion.
+    # If errant transactions are only suspected, the donor is used: it may have the only copy of other transactions.
+    if cluster.why_banned(donor) and (donor.errant_gtid_set or isinstance(find_own_transactions(donor, primary), Has)):
+        return "its errant transactions would spread"
+    candidate_gtids = get_received(candidate, candidate.channels[0].source)
+    if purged_gtids := subtract_if_known(get_purged(donor) or make_empty_set(Flavor.MYSQL), candidate_gtids):
+        return f"it has purged {purged_gtids}"
+    # `why_not_replicate_from` judges a permanent source. A donor's version and delay do not matter for a catch-up, so
+    # they are neutralized. So is its binary log format: if the candidate rejects row events, the failover changes the
+    # candidate's format for the catch-up. That operation, `SetBinlogFormat`, needs group version 0.3.
+    if cluster.group_version >= GroupVersion.V0_3 or not rejects_row_events(candidate):
+        donor = altered(donor, binlog_format=candidate.binlog_format)
+    return why_not_replicate_from(candidate, _without_delay(altered(donor, version=candidate.version)), cluster.policy)
+
+
+def _without_delay(replica: Instance) -> Instance:
+    if not get_configured_delay(replica):
+        return replica
+    return altered(replica, channels=tuple(altered(channel, sql_delay=timedelta()) for channel in replica.channels))
+
+
+# Replicas that can follow.
+
+
+def _why_lost(
+    replica_set: ReplicaSet,
+    replica: Instance,
+    source: Instance,
+    source_gtids: GtidSet | None,
+    *,
+    stays_replica: bool = False,
+) -> str:
+    """Return why a replica cannot replicate from `source` once that has `source_gtids`, or "" if it can.
+
+    With `stays_replica`, `source` is a donor that is not promoted, so it keeps its delay and its channel.
+    """
+    failed, is_promoted = replica_set.failed.key, replica_set.promotes and not stays_replica
+    if replica.key in replica_set.immovable:
+        return replica_set.immovable[replica.key]
+    source = _without_delay(source) if is_promoted else source
+    refusal = why_not_replicate_from(replica, source, replica_set.policy, promoted=is_promoted and replica_set.by_gtid)
+    if replica.version_numbers and not source.version_numbers:
+        refusal = refusal or "the version there is not known"
+    if refusal:
+        return f"cannot replicate from {source.key}: {refusal}"
+    if not replica_set.by_gtid:
+        return "" if replica_set.is_switchover else _why_no_file_position(replica_set, replica, source)
+    if diverged := why_diverged(replica_set.holdings[replica.key], ReplicaTransactions(source_gtids, None), source):
+        return diverged
+    if only_relayed := find_only_in_relay_log(replica, failed, source if source.log_replica_updates else None):
+        lag, limit = get_lag(replica, failed), replica_set.policy.reasonable_maintenance_lag
+        is_late = lag is not None and lag > limit
+        if why := _why_not_applied(replica_set, replica) or ("it lags too much to apply them first" if is_late else ""):
+            return f"{source.key} cannot send {only_relayed}, which are only in its relay log, and {why}"
+    return ""
+
+
+def find_only_in_relay_log(replica: Instance, old_source: InstanceKey, new_source: Instance | None) -> GtidSet | None:
+    """Return the unapplied transactions of a replica that its next source has purged: it must apply them first.
+
+    Args:
+        new_source: None if the next source has logged none of these transactions.
+    """
+    purged_gtids = get_purged(new_source) if new_source is not None else None
+    if new_source is not None and not purged_gtids:
+        return None
+    unapplied_gtids = get_unapplied(replica, old_source)
+    return (
+        intersect(unapplied_gtids, purged_gtids)
+        if unapplied_gtids and purged_gtids is not None and type(purged_gtids) is type(unapplied_gtids)
+        else unapplied_gtids
+    )
+
+
+def _why_no_file_position(replica_set: ReplicaSet, replica: Instance, chosen: Instance) -> str:
+    """Return why a replica without GTIDs has no matching position in the binary log of `chosen`, or "" if it has."""
+    source = replica_set.failed.key
+    position, chosen_position = get_received_position(replica, source), get_received_position(chosen, source)
+    if position is not None and position == chosen_position:
+        return ""
+    if position is None or chosen_position is None:
+        why = "one of the two positions is not known"
+    elif chosen_position.follows(position):
+        why = why_cannot_match(replica, chosen, replica_set.cluster.group_version)
+    else:
+        why = "it has received more"
+    return why and f"is at a different position than {chosen.key}, and cannot follow it without GTID: {why}"
+
+
+def why_diverged(replica_holding: ReplicaTransactions, source_holding: ReplicaTransactions, source: Instance) -> str:
+    """Return why a replica's GTIDs keep it from replicating from `source`, or "" if they do not."""
+    if replica_holding.everything is None or replica_holding.replicated is None or source_holding.everything is None:
+        return "its position could not be read"
+    extra_gtids = subtract(replica_holding.replicated, source_holding.everything)
+    if extra_gtids:
+        return f"it has transactions that {source.key} lacks: {extra_gtids}"
+    if source.channels_in_use and not source.log_replica_updates:  # It can send none of its present transactions.
+        if unlogged_gtids := subtract(source_holding.everything, replica_holding.everything):
+            return (
+                f"cannot replicate from {source.key}, which does not log replicated changes, such as {unlogged_gtids},"
+                " which it lacks"
+            )
+    elif (purged_gtids := get_purged(source)) is None or subtract(purged_gtids, replica_holding.everything):
+        return f"cannot replicate from {source.key}, which has purged transactions it lacks"
+    if isinstance(replica_holding.everything, MariadbGtidSet) and isinstance(source_holding.everything, MariadbGtidSet):
+        diverged_domains = replica_holding.everything.parted_domains(source_holding.everything)
+        if diverged_domains:
+            return f"its history has diverged from that of {source.key} in domain {min(diverged_domains)}"
+    return ""
+
+
+# Commits afterwards.
+
+
+def _why_commits_wait(replica_set: ReplicaSet, candidate: Instance, sources: Mapping[InstanceKey, InstanceKey]) -> str:
+    """Return why commits on a candidate would hang after its promotion, or "" if they would complete.
+
+    They hang if its write probe fails, or if strict durability is in force and none of its future replicas would
+    acknowledge. `sources` is as in `Outcome`.
+    """
+    cluster = replica_set.cluster
+    if candidate.fails_writes:
+        return f"the write probe of {candidate.key} fails"
+    if not (cluster.policy.is_strict and cluster.remembered.strict):  # Only strict commits wait forever.
+        return ""
+    followers = [replica for replica in replica_set.replicas if sources.get(replica.key) == candidate.key]
+    followers += (
+        replica for replica in replica_set.indirect if candidate.key in replica.sources and replica.replicating
+    )
+    reasons = {
+        replica.key: cluster.hands_off.get(replica.key) or why_no_acknowledger(replica, candidate, followers, cluster)
+        for replica in followers
+    }
+    reasons |= {
+        key: STOPPED for key, threads in replica_set.stopped.items() if key in reasons and Threads.IO in threads
+    }
+    # A follower without a reason would acknowledge.
+    if not all(reasons.values()):
+        return ""
+    details = "; ".join(f"{key}: {why}" for key, why in reasons.items())
+    return f"{candidate.key} would have no semi-sync replica" + (f" ({details})" if details else "")
+
+
+def why_no_acknowledger(replica: Instance, primary: Instance, siblings: Iterable[Instance], cluster: Cluster) -> str:
+    """Return why a server should not acknowledge commits as a direct replica of a primary; empty if it should.
+
+    A replica should acknowledge only if a failover could recover a transaction from it, by promoting it or by using it
+    as the donor. Only its configuration counts. A transient state such as lag must not stop the commits of the primary;
+    the dry run reports it instead.
+    """
+    policy = cluster.policy
+    if policy.durability is Durability.ASYNC:
+        return "durability is async"
+    if replica.semi_sync.priority == 0:
+        return "its semi-sync priority is 0"
+    if policy.durability is Durability.STRICT_CROSS_SITE and not is_remote(replica, primary):
+        return "it is not known to be in another data centre"
+    if get_configured_delay(replica):
+        return "it is a delayed replica"
+    if len(replica.channels) > 1:
+        return "it has several sources"
+    if has_filters(replica) and any(has_filters(other) is False for other in siblings if other.key != primary.key):
+        return "its replication filters exclude some changes"
+    if (no_source := why_no_source(replica)) is not None:
+        is_banned = replica.promotion_rule is PromotionRule.MUST_NOT or policy.ignores(replica.key)
+        if is_banned or check_location(replica, primary, policy):
+            return f"it is never promoted, and {no_source[1]}"
+    return ""

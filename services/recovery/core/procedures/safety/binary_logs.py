@@ -1,0 +1,404 @@
+"""Decides which binary logs a server may lose, and which the policy purges. Pure. See `docs/how-to/binary-logs.md`.
+
+A server may lose a file once every member of its cluster has executed the transactions in it. An unreachable member
+counts with its last reading. The comparison is by GTID, so a replica also keeps the files that a sibling would need:
+
+1. db3 goes down at GTID 100. The primary db1 and the replica db2 continue to 500.
+2. No server reads from db2, so a comparison of file positions would let db2 purge everything.
+3. db1 dies, and db2 is promoted. db3 returns and cannot get 101, so db2 has no replica, and commits wait.
+
+A server also keeps its logs from its first errant or lost transaction on, because an export reads them there.
+
+A purge is described by a *count*: the number of files that it deletes, oldest first.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import accumulate, takewhile
+from typing import Final
+
+from services.recovery.core.model.binary_logs import LogDisk, LogFile, RunningCopy
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.member import Member
+from services.recovery.core.model.servers.positions import (
+    find_gtids_from_other_sources,
+    get_executed,
+    intersect,
+    intersect_if_known,
+    subtract,
+    try_parse_gtids,
+    union,
+    without_own_gtids,
+)
+from services.shared.mysql.extra_transactions import find_missing_by_writer, gtid_state_of, newest_by_server
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
+from services.shared.registry.policy import Policy
+from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import DETACHED, InstanceKey
+from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
+
+LOW_PERCENT: Final = 20
+"""With less free space, the policy purges. It acts early, because a purge hangs on a full disk."""
+_TARGET_PERCENT: Final = 30
+NEARLY_FULL_PERCENT: Final = 5
+"""With less free space, the policy gives up the members that do not replicate."""
+REACTION_S: Final = 10.0
+"""The longest usual time from a write to the end of the purge that it causes, with the purges of the other members."""
+_LACKS_TRANSACTIONS: Final = "lacks transactions in them, such as errant ones"
+
+
+@dataclass(frozen=True, slots=True)
+class Need:
+    """A server needs the binary logs of another server, except for the oldest `count` files.
+
+    Attributes:
+        cause: Why, as a clause about the server in need.
+        may_give_up: The server is not a primary and is not known to replicate, so rebuilding it is better than a full
+            disk.
+    """
+
+    server: InstanceKey
+    count: int
+    cause: str
+    may_give_up: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.server}, which {self.cause}"
+
+
+@dataclass(frozen=True, slots=True)
+class Purge:
+    """A purge of the oldest `count` files, for which the servers in `given_up` lose transactions that they need."""
+
+    count: int = 0
+    given_up: tuple[InstanceKey, ...] = ()
+
+
+def sum_sizes(logs: Sequence[LogFile]) -> int:
+    return sum(log.size_bytes for log in logs)
+
+
+def count_old_logs(logs: Sequence[LogFile]) -> int:
+    """Return how many files are closed and have the minimum age of the policy."""
+    return len(list(takewhile(lambda log: not log.is_recent, logs[:-1])))
+
+
+def find_needs(
+    cluster: Cluster, server: Instance, logs: Sequence[LogFile], copy: RunningCopy | None = None
+) -> list[Need]:
+    """Return the servers that need a closed binary log of `server`, ordered by the oldest file that each needs.
+
+    These are the other members of its cluster, and any server that replicates from it. If the position of such a server
+    is unknown, it needs all files.
+    """
+    gtids_before_files = _parse_earlier_gtids(server, logs)
+    needs = [
+        *_find_needs_of_discovered(cluster, server, logs, gtids_before_files),
+        *_find_needs_of_undiscovered(cluster, server),
+        *_find_needs_of_other_histories(cluster, server, logs[: len(gtids_before_files)]),
+    ]
+    if copy is not None and copy.server != server.key:  # Its last reading describes data that the copy replaces.
+        needs = [need for need in needs if need.server != copy.server]
+        needs.append(_find_need_of_copy(copy, server, gtids_before_files))
+    needs_of_closed_files = (need for need in needs if need.count < len(logs) - 1)
+    # All members lack an errant transaction, and the primary's need explains that.
+    return sorted(
+        needs_of_closed_files,
+        key=lambda need: (need.count, cluster.role_of(need.server) is not Role.PRIMARY, need.server),
+    )
+
+
+def find_backlog(replica: Instance, source_logs: Sequence[LogFile]) -> Sequence[LogFile]:
+    """Return the binary logs of its source that a replica has yet to apply; none if it cannot catch up from them."""
+    heads, applied = _parse_earlier_gtids(replica, source_logs), _get_applied_gtids(replica, None)
+    if not heads or heads[0] is None or applied is None or subtract(heads[0], applied):
+        return ()
+    return source_logs[_count_by_gtid(applied, heads) :]
+
+
+def _parse_earlier_gtids(server: Instance, logs: Sequence[LogFile]) -> list[GtidSet | None]:
+    """Return the GTID set before each file, up to the first file for which it is unknown."""
+    heads = (None if log.earlier_gtids is None else try_parse_gtids(server.flavor, log.earlier_gtids) for log in logs)
+    return list(takewhile(lambda head: head is not None, heads))
+
+
+def _find_need_of_copy(copy: RunningCopy, server: Instance, heads: Sequence[GtidSet | None]) -> Need:
+    """Return the need of a running copy.
+
+    A copy by agents reads its position from a file of the donor. So the file that ends at `donor_gtids` is kept, too.
+
+    Giving up a copy often costs nothing, because it takes its snapshot at the end of the transfer.
+    """
+    copied = None if copy.donor_gtids is None else try_parse_gtids(server.flavor, copy.donor_gtids)
+    earlier = [head for head in heads if head is not None and copied is not None and subtract(copied, head)]
+    return Need(copy.server, _count_by_gtid(copied, earlier), "is being rebuilt", may_give_up=True)
+
+
+def _find_needs_of_discovered(
+    cluster: Cluster, server: Instance, logs: Sequence[LogFile], gtids_before_files: Sequence[GtidSet | None]
+) -> Iterator[Need]:
+    """Yield the needs of the other members, and of the discovered servers that may replicate from `server`.
+
+    A replica without GTIDs needs the files from its applied file position on. Any other server needs the files from its
+    first unapplied GTID on. A server that these files cannot help has no need.
+    """
+    members = {member.key: member for member in cluster.members if member.record.server_uuid != server.server_uuid}
+    foreign_gtids = _find_foreign_gtids(cluster, server)
+    for unread in (member for member in members.values() if member.instance is None):
+        yield Need(unread.key, 0, "has an unknown position", _may_give_up(unread))
+    for other in cluster.snapshot.instances.values():
+        member, channel = members.get(other.key), _find_channel(other, server.key)
+        if member is not None and member.instance is None:
+            continue
+        if other.key == server.key or not (member or channel or other.cluster_id == server.cluster_id):
+            continue
+        if channel is not None and (not channel.gtid_positioning or server.allows_anonymous):
+            count = _count_by_position(channel, logs)
+        elif other.flavor not in (None, server.flavor):
+            continue  # It could never follow this server by GTID.
+        elif channel is None and other.group is not None and other.group.is_wsrep:
+            continue  # Galera does not replicate through binary logs.
+        elif server.allows_anonymous:  # Without GTIDs, its position in the logs of this server is unknown.
+            count = len(logs) if _is_working(other) else 0
+        elif _is_stranded(cluster, other, member, gtids_before_files[0] if gtids_before_files else None):
+            continue
+        else:
+            unneeded = _get_applied_gtids(other, member)
+            if channel is None and type(unneeded) is type(foreign_gtids) and unneeded is not None and foreign_gtids:
+                unneeded = union(unneeded, foreign_gtids)
+            count = _count_by_gtid(unneeded, gtids_before_files)
+        may_give_up = not _is_working(other) if member is None else _may_give_up(member)
+        yield Need(other.key, count, _describe_need(cluster, other), may_give_up)
+
+
+def _find_needs_of_other_histories(cluster: Cluster, server: Instance, logs: Sequence[LogFile]) -> Iterator[Need]:
+    """Yield a need for each primary that lacks transactions of a server, although its position may be past them.
+
+    Example on MariaDB, whose positions are compared by sequence number alone:
+    1. db1 writes up to 0-1-500, and dies. db2 is promoted at 0-1-100, and writes up to 0-2-900.
+    2. db1 returns. Its files with 101 to 500 are the only copy of the lost writes, although 900 is the higher number.
+
+    On both flavors, a server that has reused GTIDs keeps all its logs, because no comparison finds the difference.
+    """
+    writers = (Role.PRIMARY, Role.CLAIMED, Role.RIVAL)
+    for other in cluster.servers:
+        role = cluster.role_of(other.key)
+        if other.key == server.key or not (role in writers or (other.writable and not other.sources)):
+            continue
+        if not cluster.is_comparable(server) and cluster.role_of(server.key) is not Role.PRIMARY:
+            yield Need(other.key, 0, "may have other transactions under the same GTIDs")
+        elif server.flavor is other.flavor is Flavor.MARIADB and other.group is None and logs:
+            count = _count_shared_logs(cluster, server, other, logs)
+            yield Need(other.key, count, _LACKS_TRANSACTIONS, may_give_up=role is Role.RIVAL and not _is_working(other))
+
+
+def _count_shared_logs(cluster: Cluster, server: Instance, other: Instance, logs: Sequence[LogFile]) -> int:
+    """Return how many files of a MariaDB server have only transactions that another one has from the same writer."""
+    foreign_gtids, other_state = _find_foreign_gtids(cluster, server), gtid_state_of(other)
+    foreign_domains = foreign_gtids.domains() if isinstance(foreign_gtids, MariadbGtidSet) else ()
+    purged, known = newest_by_server(logs[0].earlier_gtids or ""), newest_by_server(other_state)
+    # A primary that was made from a backup has no record of earlier writers. Of a replica in service, a write of its
+    # own would have been recorded as drift.
+    is_in_service = cluster.role_of(server.key) is Role.REPLICA and server.replicating and not cluster.drift_of(server)
+
+    def has_missing_before(log: LogFile) -> bool:
+        missing = find_missing_by_writer(log.earlier_gtids or "", server.server_id, other_state)
+        return any(
+            numbers[-1] > purged.get(origin, 0) and origin[0] not in foreign_domains
+            for origin, numbers in missing.items()
+            if origin in known or not is_in_service
+        )
+
+    return next((index for index, log in enumerate(logs) if has_missing_before(log)), len(logs)) - 1
+
+
+def _find_foreign_gtids(cluster: Cluster, server: Instance) -> GtidSet | None:
+    """Return what a replica of several clusters has from the others; None if that is unknown, or it has one source.
+
+    The members of this cluster never get these transactions, so waiting for them would keep the logs for ever. The
+    replica's own transactions are not included: they are errant, and their logs are kept.
+    """
+    primary = cluster.primary.instance if cluster.primary is not None else None
+    source = next((member.key for member in cluster.members if member.key in server.sources), None)
+    if len(server.channels) < 2 or primary is None or source is None or primary.key == server.key:
+        return None
+    gtids = find_gtids_from_other_sources(server, source, [get_executed(primary)])
+    return None if gtids is None else without_own_gtids(gtids, server)
+
+
+def _is_working(server: Instance) -> bool:
+    return server.reading.last_check_valid and (server.replicating or server.writable)
+
+
+def _find_needs_of_undiscovered(cluster: Cluster, server: Instance) -> Iterator[Need]:
+    """Yield the replicas that the server reports and primacy has not read.
+
+    They may be given up, because they are connected, and a server keeps the file that a connection reads.
+    """
+    readers = [other for other in cluster.snapshot.instances.values() if _find_channel(other, server.key)]
+    # A replica without `report_host` is reported under the name or address of its connection, so its ID decides.
+    reader_ids = {reader.server_id for reader in readers if reader.server_id}
+    known_reports = [report for report in server.replica_reports if report.server_id in reader_ids or report.log_reader]
+    # Several connections can have one address, which is explained only if all of them are.
+    unexplained = {report.key for report in server.replica_reports if report not in known_reports}
+    explained = {report.key for report in known_reports} - unexplained
+    for key in server.reported_replicas:
+        if key not in {reader.key for reader in readers} and key not in explained:
+            yield Need(key, 0, "replicates from it and is not discovered", may_give_up=True)
+
+
+def _find_channel(replica: Instance, source: InstanceKey) -> ReplicationChannel | None:
+    """Return the channel from a source, even if it is detached."""
+    for channel in (*replica.channels, *replica.upstreams):
+        if (channel.source.host.removeprefix(DETACHED), channel.source.port) == (source.host, source.port):
+            return channel
+    return None
+
+
+def _count_by_position(channel: ReplicationChannel, logs: Sequence[LogFile]) -> int:
+    """Return how many files precede a replica's applied position. Its relay log is ignored, because it may be lost."""
+    position = channel.executed_position
+    return next((index for index, log in enumerate(logs) if position and log.name == position.file), 0)
+
+
+def _count_by_gtid(applied: GtidSet | None, gtids_before_files: Sequence[GtidSet | None]) -> int:
+    """Return how many files have only applied transactions; `gtids_before_files` has the GTIDs before each file."""
+    if applied is None or not gtids_before_files or (purged := gtids_before_files[0]) is None:
+        return 0
+    unneeded_gtids = union(applied, purged)
+    return (
+        # The sets only grow, so a binary search finds the first one with a needed GTID. The file before that set is the
+        # first needed file.
+        bisect_left(gtids_before_files, True, key=lambda gtids: gtids is None or bool(subtract(gtids, unneeded_gtids)))
+        - 1
+    )
+
+
+def _get_applied_gtids(server: Instance, member: Member | None) -> GtidSet | None:
+    """Return the transactions that a server will not request from a source again; None = unknown.
+
+    MariaDB's position is one number for each domain, which a server's own writes also raise. A former primary at 105,
+    whose successor continued from 100, needs the successor's 101.
+    """
+    applied, state = get_executed(server), server.mariadb_gtid_state
+    if not isinstance(applied, MariadbGtidSet) or (member is not None and member.role is Role.PRIMARY):
+        return applied
+    if member is not None and member.role in (Role.DEPOSED, Role.FENCED) and member.record.position:
+        inherited = try_parse_gtids(server.flavor, member.record.position)
+        return None if inherited is None else intersect(applied, inherited)
+    if state is None or not server.sources or server.writable:
+        return applied
+    replicated = try_parse_gtids(server.flavor, state.replica_position)
+    return None if replicated is None else union(applied.without_servers([server.server_id]), replicated)
+
+
+def _is_stranded(cluster: Cluster, server: Instance, member: Member | None, purged: GtidSet | None) -> bool:
+    """Return whether a server already lacks purged transactions, so that the remaining files cannot help it.
+
+    The last reading of an unreachable server may be much older than its data, for example after a restart of all nodes.
+    So such a server counts as stranded only if a purge has given it up.
+    """
+    primary = cluster.primary.instance if cluster.primary is not None else None
+    is_given_up = member is not None and member.record.is_given_up
+    # A responding server can be stranded only if it does not replicate, and an unreachable one only if it was given up.
+    if primary is None or not (not server.replicating if server.reading.last_check_valid else is_given_up):
+        return False
+    # Purged errant transactions do not count: every other member lacks them.
+    purged_gtids, applied = intersect_if_known(purged, get_executed(primary)), _get_applied_gtids(server, member)
+    return purged_gtids is not None and applied is not None and bool(subtract(purged_gtids, applied))
+
+
+def _may_give_up(member: Member) -> bool:
+    """Return whether a purge may give up a member: it is no primary, and is absent or a stopped replica."""
+    is_stopped = member.reading is not None and not (member.replicates or member.reading.writable)
+    return member.role not in (Role.PRIMARY, Role.CLAIMED) and (member.is_absent or is_stopped)
+
+
+def _describe_need(cluster: Cluster, server: Instance) -> str:
+    role = cluster.role_of(server.key)
+    if role is Role.COPYING:
+        return "is being rebuilt"
+    if not server.reading.last_check_valid:
+        return "does not respond"
+    if role is Role.PRIMARY or server.writable:
+        return _LACKS_TRANSACTIONS
+    if not server.replicating:
+        return "does not replicate"
+    if any(channel.sql_delay for channel in server.channels):
+        return "is a delayed replica"
+    standby = cluster.standby_of(server.key)
+    return f"lags in the standby {standby}" if standby else "has not applied them yet"
+
+
+def estimate_growth(listings: Sequence[tuple[float, Sequence[LogFile]]]) -> int:
+    """Return how many bytes were logged in the `REACTION_S` before the last listing; each comes with its time.
+
+    An idle server is listed rarely, so an average since the oldest listing alone would hide the start of a batch job.
+    """
+    end_s, growth_bytes, sizes = listings[-1][0], 0, dict[str, int]()
+    for since_s, logs in reversed(listings):
+        sizes = {log.name: log.size_bytes for log in logs} | sizes
+        logged_bytes = sum(sizes.values()) - sum_sizes(logs)
+        growth_bytes = max(growth_bytes, int(logged_bytes * REACTION_S / max(end_s - since_s, REACTION_S)))
+    return growth_bytes
+
+
+def compute_excess_bytes(policy: Policy, logs: Sequence[LogFile], disk: LogDisk | None) -> int:
+    """Return how many bytes of binary logs the policy should purge; 0 if none.
+
+    The result is more than the limits require, so that purges are rare.
+    """
+    return max(_compute_size_excess(policy, logs), _compute_disk_excess(disk)) if policy.purges_logs else 0
+
+
+def _compute_size_excess(policy: Policy, logs: Sequence[LogFile]) -> int:
+    """Return the bytes to purge to reach three quarters of `max_log_size`; 0 while the logs are within that limit."""
+    limit = policy.max_log_size
+    return sum_sizes(logs) - limit * 3 // 4 if limit and sum_sizes(logs) > limit else 0
+
+
+def _compute_disk_excess(disk: LogDisk | None) -> int:
+    """Return the bytes to purge for disk space; 0 unless the expected free space is below `LOW_PERCENT`.
+
+    The purge should reach `_TARGET_PERCENT`, and add at least a quarter to the present free space.
+    """
+    if disk is None:
+        return 0
+    expected_free = disk.free_bytes - max(disk.growth_bytes, disk.backlog_bytes)
+    is_low = expected_free < disk.share(LOW_PERCENT)
+    return max(disk.share(_TARGET_PERCENT) - expected_free, disk.free_bytes // 4) if is_low else 0
+
+
+def choose_purge(policy: Policy, logs: Sequence[LogFile], needs: Sequence[Need], disk: LogDisk | None) -> Purge:
+    """Return the purge that the policy calls for now.
+
+    If data fills the disk, a purge would lose the logs and gain little. So a purge for disk space must add a quarter to
+    the free space, and a purge that gives up a member must double the space that is left after the expected growth. The
+    present free space would be the wrong measure: half of it may be used up before the next purge can take effect.
+
+    A purge for `max_log_size` must free at least an eighth of that limit.
+    """
+    # `cumulative_sizes[n]` is the size of the oldest n files. Of the files that the policy wants to purge
+    # (`wanted_count`), no server needs the first `safe_count`, and only servers that may be given up need the rest of
+    # the first `forced_count`.
+    cumulative_sizes = [0, *accumulate(log.size_bytes for log in logs)]
+    wanted_count = min(bisect_left(cumulative_sizes, compute_excess_bytes(policy, logs, disk)), count_old_logs(logs))
+    safe_count = min([wanted_count, *(need.count for need in needs)])
+    if disk is not None:
+        left_bytes = max(disk.free_bytes + cumulative_sizes[safe_count] - disk.growth_bytes, 0)
+        forced_count = min([wanted_count, *(need.count for need in needs if not need.may_give_up)])
+        is_nearly_full = left_bytes < disk.share(NEARLY_FULL_PERCENT)
+        if is_nearly_full and cumulative_sizes[forced_count] - cumulative_sizes[safe_count] > left_bytes:
+            return Purge(forced_count, tuple(need.server for need in needs if need.count < forced_count))
+        if _compute_disk_excess(disk) and cumulative_sizes[safe_count] >= disk.free_bytes // 4:
+            return Purge(safe_count)
+    return Purge(
+        safe_count
+        if _compute_size_excess(policy, logs) and cumulative_sizes[safe_count] >= (policy.max_log_size or 0) // 8
+        else 0
+    )

@@ -1,0 +1,216 @@
+"""Decides whether a cluster is in sync or degraded, and when its primary stops waiting for semi-sync. Pure.
+
+Invariant under strict durability (semi-sync without a timeout): a replica has every write that a client saw committed,
+unless the cluster is recorded as degraded. That fact is committed through Raft, in this order:
+
+    in sync -> degraded:  commit the fact -> end the wait                                        (operation `Degrade`)
+    degraded -> in sync:  kill older sessions -> enable the wait -> read the end of the binary log
+                          -> replicas receive that far -> commit the fact                 (operation `EndDegradation`)
+
+The fact is committed with the journal entry of the step. A cluster runs one recovery at a time, so no failover can
+intervene.
+
+`degrade_after` decides only whether primacy may cause a degradation. Others can cause one under any strict policy: an
+operator switches the wait off, a replica deletes its relay log, or the group is restored from a backup. primacy records
+such an interruption before it repairs anything, and ends it in the same way.
+
+Example of why the fact is committed first:
+
+1. The only replica db2 goes down at GTID 100, and the commits on db1 wait.
+2. primacy records the degradation, and then switches semi-sync off. db1 acknowledges 101, and dies.
+3. The last probe of db1 may still show semi-sync. Without the record, a failover to db2 could claim to lose nothing.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.situation import Situation
+from services.recovery.core.model.operations import Degrade, EndDegradation
+from services.recovery.core.model.servers.positions import get_executed, get_received, has_received, subtract_if_known
+from services.recovery.core.model.step import StepState
+from services.recovery.core.procedures.safety.durability import (
+    get_enforced_durability,
+    has_replicated_commits,
+    has_restarted_or_changed_role,
+    is_acknowledging,
+    should_acknowledge,
+    was_seen_strict,
+)
+from services.shared.group_version import GroupVersion
+from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.registry.durability import are_commits_waiting, never_falls_back
+from services.shared.registry.items import moment
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_PROBE_INTERVAL: Final = timedelta(seconds=1)
+"""The start of a semi-sync wait is estimated as the previous probe's time, so it can be early by this much."""
+
+
+def may_degrade(situation: Situation) -> bool:
+    """Return whether primacy manages a cluster's semi-sync, and may turn it off when no replica acknowledges."""
+    return situation.policy.may_degrade and get_enforced_durability(situation) is not None
+
+
+def is_still_degraded(situation: Situation) -> bool:
+    """Return whether the cluster is recorded as committing without semi-sync, and this recovery has not ended that."""
+    has_begun = situation.cluster.is_degraded or any(step.get_operations(Degrade) for step in situation.steps)
+    has_ended = any(step.state is StepState.DONE and step.get_operations(EndDegradation) for step in situation.steps)
+    return has_begun and not has_ended
+
+
+def why_not_in_sync(situation: Situation) -> str:
+    """Return why a failed primary may have acknowledged writes that no replica has; empty if semi-sync may prove more.
+
+    With a reason, `loss.py` does not use semi-sync to bound the loss of a failover.
+    """
+    cluster, primary = situation.cluster, situation.primary
+    if (degrade_time := cluster.degrade_time) is not None:  # The last reading may still show the wait.
+        return f"the cluster is degraded, so only {primary.key} may have the writes since {moment(degrade_time)}"
+    if cluster.record is None and cluster.restored is not None:
+        return f"primacy was restored from a backup, and has not confirmed {primary.key} as the primary since"
+    return _why_unreplicated(situation)
+
+
+def why_interrupted(situation: Situation) -> str:
+    """Return why a strict cluster must be recorded as degraded; empty if it is in sync, or is recorded already.
+
+    Args:
+        situation: The primary must have been read before its replicas. Otherwise they seem to lack the newest commits.
+    """
+    cluster, primary = situation.cluster, situation.primary
+    can_record = cluster.group_version >= GroupVersion.V0_2 and not is_still_degraded(situation)
+    if not (can_record and situation.policy.is_strict and cluster.remembered.strict):
+        return ""
+    if primary.writable and not (primary.semi_sync.source_enabled and primary.semi_sync.source_status):
+        return f"{primary.key} commits without waiting for a replica"
+    return _why_unreplicated(situation)
+
+
+def _why_unreplicated(situation: Situation) -> str:
+    """Return a message if a strict primary has completed a commit that none of its replicas has; else empty.
+
+    Example on MariaDB, with one replica:
+    1. The replica acknowledges GTIDs 101 to 200, but has applied only 100.
+    2. Its link fails. The commit of 201 waits.
+    3. An operator runs `STOP REPLICA; START REPLICA`, which deletes the relay log.
+    4. The primary reports that all commits up to 200 have completed, and the replica has only 100.
+
+    A primary that has just restarted or been promoted also has commits that no client saw, so this proves nothing.
+    """
+    primary, cluster = situation.primary, situation.cluster
+    if not was_seen_strict(situation) or has_restarted_or_changed_role(situation, primary):
+        return ""
+    others = {server.key: server for server in situation.servers if server.key != primary.key}
+    if not all(key in others and others[key].reading.last_check_valid for key in cluster.acknowledgers - {primary.key}):
+        return ""
+    unreplicated_gtids = get_executed(situation.as_writer(primary))
+    # MySQL's executed set has only completed commits. MariaDB's position also has waiting ones, so there the file
+    # position of the last completed commit must show a gap first.
+    if isinstance(unreplicated_gtids, MysqlGtidSet):
+        unreplicated_gtids = unreplicated_gtids.only_uuids([primary.server_uuid])
+    elif primary.semi_sync.committed_position is None or has_replicated_commits(situation):
+        return ""
+    for server in others.values():
+        unreplicated_gtids = unreplicated_gtids and subtract_if_known(
+            unreplicated_gtids, get_received(server, primary.key)
+        )
+    return f"{primary.key} has completed commits that no replica has received" if unreplicated_gtids else ""
+
+
+def compute_stall_time(
+    previous_result: datetime | None, previous_reading: Instance | None, source: Instance
+) -> datetime | None:
+    """Return since when a writable source has lacked semi-sync acknowledgements; None: it gets them, or needs none.
+
+    A hung replica stays connected, so a commit that waits during two successive probes also shows such a lack.
+    `previous_reading` is the previous probe result of `source`, and `previous_result` is what this function returned
+    for it.
+    """
+    semi_sync, seen_time = source.semi_sync, source.reading.last_seen_time
+    if seen_time is None or not (source.writable and never_falls_back(semi_sync)):
+        return None
+    # The first reading with evidence can be seconds late: on MariaDB, waiting commits make one probe time out.
+    wait_start = semi_sync.wait_start_time + _PROBE_INTERVAL if semi_sync.wait_start_time else seen_time
+    if semi_sync.lacks_replicas:
+        return previous_result or min(seen_time, wait_start)
+    # Without two different readings of the semi-sync status, there is no new evidence.
+    if previous_reading is None or semi_sync.read_time == previous_reading.semi_sync.read_time:
+        return previous_result
+    # The earlier wait has ended. On MariaDB, a client can also end it by killing its commit, so the stall continues if
+    # the count of unacknowledged commits has changed.
+    if semi_sync.wait_start_time != previous_reading.semi_sync.wait_start_time:
+        return (
+            previous_result
+            if semi_sync.unacknowledged_count != previous_reading.semi_sync.unacknowledged_count
+            else None
+        )
+    return previous_result or wait_start
+
+
+def compute_degrade_deadline(cluster: Cluster, primary: InstanceKey) -> datetime | None:
+    """Return when to turn semi-sync off on a primary that gets no acknowledgements, by the policy's `degrade_after`.
+
+    None if the primary does not lack acknowledgements, or the policy lets it wait forever. A cluster that is already
+    recorded as degraded does not wait for `degrade_after` again.
+    """
+    since, delay = cluster.stall_times.get(primary), cluster.policy.degrade_after
+    if since is None or delay is None or not cluster.policy.may_degrade:
+        return None
+    return since if cluster.is_degraded else since + delay
+
+
+def why_degrade(situation: Situation) -> str:
+    """Return why the primary should stop waiting for semi-sync acknowledgements now; empty if it should not.
+
+    There are two reasons: draining a semi-sync replica leaves too few others, or acknowledgements have been missing for
+    longer than `degrade_after`.
+    """
+    primary, cluster, semi_sync = situation.primary, situation.cluster, situation.primary.semi_sync
+    if not (may_degrade(situation) and semi_sync.source_enabled and cluster.is_in_place(primary)):
+        return ""
+    wait_count, drained = semi_sync.wait_for_replica_count or 1, cluster.drained - {primary.key}
+    connected = {replica.key for replica in situation.direct_replicas if is_acknowledging(replica)}
+    if (leaving := drained & (connected | cluster.acknowledgers)) and len(
+        find_replicas_in_service(situation)
+    ) < wait_count:
+        return f"{min(leaving)} is drained, and no other replica could acknowledge commits"
+    if (deadline := compute_degrade_deadline(cluster, primary.key)) is None or situation.now < deadline:
+        return ""
+    # The server's count of waiting sessions can stay too high, so that an idle primary seems to wait.
+    is_confirmed = (
+        semi_sync.lacks_replicas
+        or primary.commit_wait is not None
+        or len(find_replicas_nearly_in_sync(situation)) < wait_count
+    )
+    return "too few replicas acknowledge its commits" if is_confirmed else ""
+
+
+def find_replicas_in_service(situation: Situation) -> list[Instance]:
+    """Return the connected replicas that should send semi-sync acknowledgements, and are not out of service."""
+    return [
+        replica
+        for replica in situation.direct_replicas
+        if replica.key not in situation.cluster.drained and should_acknowledge(situation, situation.primary, replica)
+        if is_acknowledging(replica) or (replica.reading.last_check_valid and replica.replicating)
+    ]
+
+
+def find_replicas_nearly_in_sync(situation: Situation) -> list[Instance]:
+    """Return the semi-sync replicas in service that have received the primary's binary log as of its last probe."""
+    primary, replicas = situation.primary, filter(is_acknowledging, find_replicas_in_service(situation))
+    return [replica for replica in replicas if has_received(replica, primary.key, primary.binlog_position)]
+
+
+def are_received_commits_waiting(situation: Situation) -> bool:
+    """Return whether commits wait for an acknowledgement, although enough semi-sync replicas seem to have them.
+
+    A replica never acknowledges what it has received before its semi-sync connection began.
+    """
+    primary = situation.primary
+    if primary.semi_sync.lacks_replicas or not are_commits_waiting(primary):
+        return False
+    return len(find_replicas_nearly_in_sync(situation)) >= (primary.semi_sync.wait_for_replica_count or 1)

@@ -1,0 +1,31 @@
+"""Clusters without a primary in the directory are never silently so."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+from services.recovery.core.rules.decision.directory import UnpublishedNotes, count_unpublished_by_reason
+from tests.support.recovery.topologies import NOW, READ, primary, replica, snapshot
+
+SECOND = timedelta(seconds=1)
+
+
+def test_reason_says_what_is_missing() -> None:
+    def reason(*instances: object, may_publish: bool = True) -> list[str]:
+        return list(count_unpublished_by_reason(snapshot(*instances), {}, may_publish=may_publish))  # type: ignore[arg-type]
+
+    leads = primary(reading=READ)
+    other = replace(replica("a"), channels=(), read_only=False, super_read_only=False)
+    assert reason(primary(), replica("a")) == ["no server is writable"]
+    assert reason(leads) == ["the writable server has no replicas"]
+    assert reason(leads, other) == ["several servers are writable"]
+    assert reason(leads, may_publish=False) == ["this node does not hold the lease"]
+
+
+def test_it_is_logged_once_it_lasts_and_then_now_and_again() -> None:
+    notes, reasons = UnpublishedNotes(), {"no server is writable": 1}
+    told = [second for second in range(400) if notes.is_due(reasons, NOW + second * SECOND)]
+    assert told == [10, 310]
+    assert not notes.is_due({}, NOW + 400 * SECOND)
+    assert not notes.is_due(reasons, NOW + 401 * SECOND), "it begins anew"
