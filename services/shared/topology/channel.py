@@ -198,6 +198,7 @@ class ReplicationChannel(Value, frozen=True):
     sql_errno: int = 0
     sql_error: str = ""
     lag: timedelta | None = None
+    """As the server reports it. Ask `known_lag`."""
     sql_delay: timedelta = timedelta()
     gtid_positioning: bool = False
     using_gtid: str = ""
@@ -238,10 +239,84 @@ class ReplicationChannel(Value, frozen=True):
         host = self.source.host
         return host not in ("", "_") and not host.startswith("//") and self.source.port != 0
 
+    @property
+    def known_lag(self) -> timedelta | None:
+        """Its lag: from the operator's lag query if that works, else as the server reports it; None = not known."""
+        return self.lag if self.query_lag is None else self.query_lag
+
+    @property
+    def excess_lag(self) -> timedelta | None:
+        """The part of its lag that its configured delay does not explain; None = not known."""
+        return None if (lag := self.known_lag) is None else max(lag - self.sql_delay, timedelta())
+
+    @property
+    def applier_backlog(self) -> timedelta | None:
+        """How far its applier is behind its own relay log, beyond its delay; None = not known.
+
+        This is no lag: a lag query also counts what has not arrived yet, and grows while the source is down.
+        """
+        return None if self.lag is None else max(self.lag - self.sql_delay, timedelta())
+
     def lags(self, limit: timedelta = REASONABLE_LAG) -> bool:
-        """Return whether its lag is known to exceed a limit and its delay; an operator's lag query takes precedence."""
-        lag = self.lag if self.query_lag is None else self.query_lag
-        return lag is not None and lag > limit + self.sql_delay
+        """Return whether its lag is known to exceed a limit and its delay."""
+        return (lag := self.known_lag) is not None and lag > limit + self.sql_delay
+
+    # A thread whose state is not known neither runs nor is stopped.
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether its IO thread is connected to the source."""
+        return self.io_state is ThreadState.ON
+
+    @property
+    def is_connecting(self) -> bool:
+        """Whether its IO thread runs without a connection, and tries to get one."""
+        return self.io_state is ThreadState.CONNECTING
+
+    @property
+    def is_receiver_stopped(self) -> bool:
+        """Whether its IO thread is stopped, so that nothing more can arrive."""
+        return self.io_state is ThreadState.OFF
+
+    @property
+    def is_applying(self) -> bool:
+        """Whether its SQL thread runs."""
+        return self.sql_state is ThreadState.ON
+
+    @property
+    def is_applier_stopped(self) -> bool:
+        """Whether its SQL thread is stopped, with or without an error."""
+        return self.sql_state is ThreadState.OFF
+
+    @property
+    def has_applier_failed(self) -> bool:
+        """Whether an error has stopped its SQL thread."""
+        return self.sql_errno != 0 and not self.is_applying
+
+    @property
+    def has_stopped_thread(self) -> bool:
+        """Whether at least one of its threads is stopped."""
+        return self.is_receiver_stopped or self.is_applier_stopped
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether both of its threads are stopped."""
+        return self.is_receiver_stopped and self.is_applier_stopped
+
+    @property
+    def is_stopped_by_hand(self) -> bool:
+        """Whether a thread is stopped, and neither has an error."""
+        return self.has_stopped_thread and not (self.io_errno or self.sql_errno)
+
+    @property
+    def is_login_refused(self) -> bool:
+        """Whether it keeps connecting to a source that refuses its account."""
+        return self.is_connecting and self.io_errno in ACCOUNT_ERRORS
+
+    @property
+    def thread_words(self) -> tuple[str, str]:
+        """The states of its IO thread and its SQL thread, for people."""
+        return self.io_state.value, self.sql_state.value
 
     @property
     def applier_errors(self) -> set[int]:

@@ -6,7 +6,7 @@ Unknown values are `None` or empty, never zero: a value that was not read must n
 from __future__ import annotations
 
 import enum
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
@@ -30,6 +30,7 @@ from services.shared.topology.server import (
     ServerSettings,
 )
 from services.shared.topology.shortfall import Lack, Shortfall
+from services.shared.topology.traits import TRAITS, Traits
 from services.shared.topology.value import Value
 
 GAP_IN_LOG: Final = "gap"
@@ -212,6 +213,23 @@ class Instance(Value, frozen=True):
     """Whether the connection of its last successful probe used TLS; None = not read, or `mysql.tls` is off."""
 
     @property
+    def responds(self) -> bool:
+        """Whether its last probe succeeded and is recent, so that its other facts describe the present.
+
+        The opposite is not a failure: see `Reading.has_failed`.
+        """
+        return self.reading.last_check_valid
+
+    @property
+    def traits(self) -> Traits:
+        """How servers of its flavor behave."""
+        return TRAITS[self.flavor]
+
+    def has_flavor_of(self, other: Instance) -> bool:
+        """Return whether both are of one flavor, so that their GTIDs and versions can be compared."""
+        return self.flavor is other.flavor
+
+    @property
     def address(self) -> InstanceKey | None:
         """The IP endpoint at which a server that is listed by name responds now, IPv4 first; None = there is none."""
         if not self.addresses or self.key.host in self.addresses or self.key.is_loopback:
@@ -332,6 +350,60 @@ class Instance(Value, frozen=True):
     def replicating(self) -> bool:
         """Whether it has channels, and both threads of each are running, according to the server."""
         return bool(self.channels) and all(channel.replicating for channel in self.channels)
+
+    @property
+    def is_replicating(self) -> bool:
+        """Whether it responds and replicates. `replicating` also holds for the last reading of a dead server."""
+        return self.responds and self.replicating
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a channel was connected to its source at its last reading."""
+        return any(channel.is_receiving for channel in self.channels)
+
+    def receives_from(self, source: InstanceKey) -> bool:
+        """Return whether a channel was connected to this source at its last reading."""
+        return any(channel.is_receiving and channel.source == source for channel in self.channels)
+
+    @property
+    def may_receive(self) -> bool:
+        """Whether it has an IO thread that is not known to be stopped."""
+        return not all(channel.is_receiver_stopped for channel in self.channels)
+
+    @property
+    def has_stopped_thread(self) -> bool:
+        """Whether a thread of one of its channels is stopped."""
+        return any(channel.has_stopped_thread for channel in self.channels)
+
+    @property
+    def is_read_only(self) -> bool:
+        """Whether it responds and has `read_only`. See also `admits_writes`."""
+        return self.responds and self.read_only is True
+
+    @property
+    def has_binary_log(self) -> bool:
+        """Whether it is known to write a binary log."""
+        return self.log_bin is True
+
+    @property
+    def lacks_binary_log(self) -> bool:
+        """Whether it is known to write none."""
+        return self.log_bin is False
+
+    @property
+    def logs_what_it_replicates(self) -> bool:
+        """Whether replicated transactions are known to reach its binary log, so that it can pass them on."""
+        return bool(self.log_bin and self.log_replica_updates)
+
+    @property
+    def omits_replicated_from_log(self) -> bool:
+        """Whether `log_replica_updates` is known to be off, with or without a binary log."""
+        return self.log_replica_updates is False
+
+
+def responding(servers: Iterable[Instance]) -> list[Instance]:
+    """Return the servers that respond, in the same order."""
+    return [server for server in servers if server.responds]
 
 
 def in_one_galera_cluster(instances: Collection[Instance]) -> bool:

@@ -1,0 +1,50 @@
+"""How the flavors differ. Ask for the trait that a decision rests on; what depends on the version is in `Dialect`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from services.shared.topology.server import Flavor
+
+
+@dataclass(frozen=True, slots=True)
+class Traits:
+    """The behaviour of one flavor. A server that was never read has no trait."""
+
+    has_gtid_sets: bool = False
+    """Its GTID state lists each transaction, so gaps and errant transactions show, and can be filled."""
+    has_gtid_positions: bool = False
+    """Its GTID state is the last sequence number of each domain, which another transaction may have too."""
+    has_gtid_mode: bool = False
+    """It writes GTIDs only if `gtid_mode` says so."""
+    lacks_server_uuid: bool = False
+    """It has no server UUID; primacy derives one from the server id and the endpoint."""
+    lacks_super_read_only: bool = False
+    """`read_only` does not bind its administrators, so a fence also needs `tx_read_only`."""
+    forgets_read_only: bool = False
+    """It has no `SET PERSIST`: only its option file makes it start read-only."""
+    discards_relay_log: bool = False
+    """With GTIDs, it deletes the relay log when a channel is changed, or starts after both threads were stopped."""
+    refuses_replica_ahead: bool = False
+    """As a source, it refuses a replica whose position it has not reached."""
+    waits_for_one_replica: bool = False
+    """One semi-synchronous acknowledgement is enough for it; there is no setting for the number."""
+    counts_waiting_commits: bool = False
+    """Its GTID position includes commits that still wait for an acknowledgement."""
+
+
+TRAITS: Final[dict[Flavor | None, Traits]] = {
+    None: Traits(),
+    Flavor.MYSQL: Traits(has_gtid_sets=True, has_gtid_mode=True),
+    Flavor.MARIADB: Traits(
+        has_gtid_positions=True,
+        lacks_server_uuid=True,
+        lacks_super_read_only=True,
+        forgets_read_only=True,
+        discards_relay_log=True,
+        refuses_replica_ahead=True,
+        waits_for_one_replica=True,
+        counts_waiting_commits=True,
+    ),
+}
