@@ -97,13 +97,13 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "semi-sync-quorum-off-by-one",
-        f"{_CORE}.procedures.safety.loss:_bound_by_fence_or_semi_sync",
+        f"{_CORE}.procedures.safety.loss_bounds:bound_by_fence_or_semi_sync",
         "unread_count >= wait_count",
         "unread_count > wait_count",
     ),
     Mutant(
         "restarted-acknowledger-counts-as-read",
-        f"{_CORE}.procedures.safety.loss:_has_all_it_acknowledged",
+        f"{_CORE}.procedures.safety.loss_bounds:_has_all_it_acknowledged",
         "_has_kept_running(replica, failed, now)",
         "replica.reading.last_check_valid",
     ),
@@ -179,7 +179,7 @@ _OF_A_SECOND_READER: Final = (
     ),
     Mutant(
         "restart-of-replica-ignored",
-        f"{_CORE}.procedures.safety.loss:_has_kept_running",
+        f"{_CORE}.procedures.safety.loss_bounds:_has_kept_running",
         "now - failed.reading.last_seen_time",
         "timedelta()",
     ),

@@ -31,8 +31,9 @@ from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, Pause
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
+from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
 from services.recovery.core.procedures.safety.degradation import compute_stall_time
-from services.recovery.core.procedures.safety.loss import choose_previous_reading, with_actual_loss
+from services.recovery.core.procedures.safety.loss_bounds import choose_previous_reading
 from services.recovery.core.procedures.safety.other_groups import OtherGroup
 from services.recovery.core.rules.decision.attempts import MATCH_ALL, RecoveryFilter
 from services.shared.registry.items import Registry, Scope, holds_at

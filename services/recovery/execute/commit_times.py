@@ -15,7 +15,7 @@ from services.recovery.core.model.servers.commit_times import (
     find_continuation,
     why_log_unusable,
 )
-from services.recovery.core.procedures.safety.loss import flushes_each_commit
+from services.recovery.core.procedures.safety.loss_bounds import flushes_each_commit
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, describe, is_applying
 from services.shared.mysql.errors import MysqlError

@@ -20,7 +20,7 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.promote import PromoteCommand, PromoteResult
-from services.recovery.core.procedures.safety.loss import flushes_each_commit
+from services.recovery.core.procedures.safety.loss_bounds import flushes_each_commit
 from services.recovery.execute.commits import admit_writes, release_locks
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe, end_waiting_appliers

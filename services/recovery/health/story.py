@@ -32,7 +32,7 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.model.steps.repoint import list_replicas_with_hung_lookup
 from services.recovery.core.procedures.rebuild import uses_clone_plugin
-from services.recovery.core.procedures.safety.loss import with_actual_loss
+from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
 from services.recovery.core.rules.advice.rejoin import needs_account
 from services.recovery.core.rules.decision.healing import (
     HEALTHY_FOR,

@@ -18,7 +18,7 @@ from services.recovery.core.model.steps.fence import (
 from services.recovery.core.model.steps.verify import verify_step
 from services.recovery.core.procedures.rewind import check_rewound_rows, kill_for_rewind
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.procedures.safety.loss import measure_actual_loss
+from services.recovery.core.procedures.safety.actual_loss import measure_actual_loss
 from services.shared.topology.role import Role
 
 

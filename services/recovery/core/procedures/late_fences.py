@@ -17,7 +17,8 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.model.steps.command import Command, StepResult
 from services.recovery.core.model.steps.fence import FenceCommand, FenceResult, fence_step, final_fence_step
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.procedures.safety.loss import correct_loss, measure_actual_loss, with_other_losses
+from services.recovery.core.procedures.safety.actual_loss import correct_loss, measure_actual_loss
+from services.recovery.core.procedures.safety.loss import with_other_losses
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role

@@ -89,7 +89,7 @@ from services.recovery.core.procedures.safety.durability import (
     plan_semi_sync_before_writes,
     should_acknowledge,
 )
-from services.recovery.core.procedures.safety.loss import why_crash_may_lose
+from services.recovery.core.procedures.safety.loss_bounds import why_crash_may_lose
 from services.recovery.core.procedures.safety.single_writer import find_possible_writers, why_second_writer
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.shared.mysql.change_source import LATER

@@ -48,7 +48,8 @@ from services.recovery.core.procedures.rejoin import attach_subject, why_not_att
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.procedures.safety.degradation import may_degrade
 from services.recovery.core.procedures.safety.durability import has_other_acknowledger, plan_semi_sync_before_writes
-from services.recovery.core.procedures.safety.loss import is_unacknowledged_surplus, why_unlogged
+from services.recovery.core.procedures.safety.loss import why_unlogged
+from services.recovery.core.procedures.safety.unacknowledged import is_unacknowledged_surplus
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.extra_transactions import (
     Comparison,

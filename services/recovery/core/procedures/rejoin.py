@@ -37,8 +37,8 @@ from services.recovery.core.procedures.in_order import execute_in_order
 from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.procedures.safety.durability import find_awaited_servers, plan_semi_sync_before_writes
-from services.recovery.core.procedures.safety.loss import is_same_classification
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.procedures.safety.unacknowledged import is_same_classification
 from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, why_cannot_catch_up
 from services.shared.registry.durability import never_falls_back

@@ -28,7 +28,7 @@ from services.recovery.core.procedures.safety.durability import (
     plan_semi_sync_before_writes,
     should_acknowledge,
 )
-from services.recovery.core.procedures.safety.loss import flushes_each_commit
+from services.recovery.core.procedures.safety.loss_bounds import flushes_each_commit
 from services.recovery.core.procedures.stopped_replica import reconnect_if_due_steps
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.shared.registry.durability import are_commits_waiting, may_acknowledge

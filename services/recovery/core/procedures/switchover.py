@@ -67,7 +67,8 @@ from services.recovery.core.procedures.promotion import (
 )
 from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.safety.loss import why_crash_may_lose, why_unlogged
+from services.recovery.core.procedures.safety.loss import why_unlogged
+from services.recovery.core.procedures.safety.loss_bounds import why_crash_may_lose
 from services.recovery.core.procedures.upstream import release_upstreams_steps, why_upstream_stays
 from services.shared.mysql.gtid import GtidSet, parse_gtid_set
 from services.shared.replication.readiness import FailedCheck, text_of

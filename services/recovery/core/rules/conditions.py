@@ -24,8 +24,8 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import needs_backup
 from services.recovery.core.procedures.safety.degradation import why_degrade
 from services.recovery.core.procedures.safety.durability import plan_semi_sync_before_writes
-from services.recovery.core.procedures.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.procedures.safety.rewind import why_no_rewind, why_tail_stays
+from services.recovery.core.procedures.safety.unacknowledged import is_unacknowledged_surplus
 from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.rules.dispatch import find_refusal

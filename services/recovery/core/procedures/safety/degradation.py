@@ -65,7 +65,7 @@ def is_still_degraded(situation: Situation) -> bool:
 def why_not_in_sync(situation: Situation) -> str:
     """Return why a failed primary may have acknowledged writes that no replica has; empty if semi-sync may prove more.
 
-    With a reason, `loss.py` does not use semi-sync to bound the loss of a failover.
+    With a reason, `loss_bounds.py` does not use semi-sync to bound the loss of a failover.
     """
     cluster, primary = situation.cluster, situation.primary
     if (degrade_time := cluster.degrade_time) is not None:  # The last reading may still show the wait.

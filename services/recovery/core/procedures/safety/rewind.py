@@ -21,7 +21,7 @@ from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.servers.agents import TailSearch
 from services.recovery.core.model.servers.positions import intersect, try_parse_gtids
-from services.recovery.core.procedures.safety.loss import flushes_each_commit
+from services.recovery.core.procedures.safety.loss_bounds import flushes_each_commit
 from services.shared.mysql.extra_transactions import Same, compare, newest_by_server
 from services.shared.mysql.gtid import MariadbGtidSet
 from services.shared.registry.policy import Policy

@@ -13,7 +13,7 @@ from services.recovery.core.model.servers.positions import (
     try_parse_gtids,
 )
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.safety.loss import flushes_each_commit
+from services.recovery.core.procedures.safety.loss_bounds import flushes_each_commit
 from services.recovery.core.procedures.safety.no_avoidable_loss import (
     find_abandoned,
     find_complete_original,

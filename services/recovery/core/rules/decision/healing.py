@@ -17,7 +17,7 @@ from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.safety.loss import has_lost_only_unacknowledged, with_actual_loss
+from services.recovery.core.procedures.safety.actual_loss import has_lost_only_unacknowledged, with_actual_loss
 from services.shared.topology.role import Role
 
 HEALTHY_FOR: Final = timedelta(minutes=1)

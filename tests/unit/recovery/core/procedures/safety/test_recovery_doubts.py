@@ -18,7 +18,7 @@ from services.recovery.core.model.steps.fence import FenceResult
 from services.recovery.core.procedures.failover import plan_adoption, plan_failover
 from services.recovery.core.procedures.rejoin import plan_rejoin
 from services.recovery.core.procedures.reopen import plan_writable
-from services.recovery.core.procedures.safety.loss import correct_loss, measure_actual_loss, with_actual_loss
+from services.recovery.core.procedures.safety.actual_loss import correct_loss, measure_actual_loss, with_actual_loss
 from services.recovery.core.rules.decision.declarations import declare_adoption
 from services.recovery.core.rules.decision.healing import has_lost_nothing
 from services.recovery.core.rules.decision.notes import build_publication_notes

@@ -10,7 +10,11 @@ import pytest
 
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.steps.fence import UnacknowledgedCount
-from services.recovery.core.procedures.safety.loss import FormerPrimaryHistory, classify_errant, is_same_classification
+from services.recovery.core.procedures.safety.unacknowledged import (
+    FormerPrimaryHistory,
+    classify_errant,
+    is_same_classification,
+)
 from services.shared.mysql.extra_transactions import (
     Comparison,
     Has,

@@ -1,0 +1,208 @@
+"""Measures what a failover has lost once its old primary has returned, and corrects the estimate. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
+
+from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.plan import (
+    ExtraTransactions,
+    Loss,
+    LossState,
+)
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.servers.positions import (
+    make_empty_set,
+)
+from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.model.steps.fence import FenceResult
+from services.recovery.core.procedures.safety.loss import (
+    why_incomparable,
+)
+from services.recovery.core.procedures.safety.loss_bounds import (
+    ANONYMOUS,
+    flushes_each_commit,
+)
+from services.recovery.core.procedures.safety.unacknowledged import (
+    NO_KILL_ASSUMED,
+    build_history,
+    classify_errant,
+    is_same_classification,
+)
+from services.shared.mysql.extra_transactions import (
+    Has,
+    Unknown,
+    compare,
+    is_within,
+    lost_own,
+)
+from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
+
+
+def measure_actual_loss(
+    recovery: Recovery, fence: FenceResult, primary: Instance | None, cluster: Cluster
+) -> tuple[Loss, ExtraTransactions]:
+    """Compare a fenced former primary with the current one, and return the transactions that the failover lost.
+
+    The first result is the loss with its proof. The second splits the same transactions by whether clients may have
+    seen them committed.
+
+    Example:
+    1. db1 dies under asynchronous replication. db2 is promoted at GTID 100, and the loss is unknown.
+    2. db1 returns, and is fenced at 103. It flushes each commit, so it still has every commit that it acknowledged.
+    3. The loss is bounded by 101 to 103. db1 waited for no replica, so clients may have seen all three committed.
+
+    Args:
+        recovery: Provides the failover's bound, and any earlier classification of the extra transactions.
+        primary: The current primary, read after the fence; None: it did not respond.
+    """
+    former, acknowledged = fence.reading, (recovery.loss or Loss(LossState.UNKNOWN)).acknowledged
+    comparison = Unknown("one of them was not read") if former is None or primary is None else compare(former, primary)
+    if isinstance(comparison, Unknown):
+        reason = f"the transactions of this server, or of the current primary, are not known: {comparison.why}"
+        return Loss(LossState.UNKNOWN, "", reason, acknowledged=acknowledged), ExtraTransactions(reason=reason)
+
+    assert former is not None
+    assert primary is not None
+    extra_gtids = (
+        comparison.transactions if isinstance(comparison, Has) else make_empty_set(former.flavor or Flavor.MYSQL)
+    )
+    if fence.still_written:
+        state, proof = LossState.UNKNOWN, "some accounts can still write to the former primary"
+    elif former.settings is not None and not flushes_each_commit(former):
+        state, proof = LossState.UNKNOWN, "the former primary does not flush each commit, and may have lost some"
+    elif former.allows_anonymous:
+        state, proof = LossState.UNKNOWN, ANONYMOUS
+    elif extra_gtids:
+        state, proof = LossState.BOUNDED, "the current primary lacks these transactions of the former one"
+    else:
+        state, proof = LossState.PROVEN_NONE, "the current primary has all transactions of the former one"
+    # An earlier classification saw more than this fence, such as commits that still waited. Keep it if it proves all
+    # extra transactions unacknowledged, or covers exactly these. Otherwise classify again.
+    extra = recovery.extra
+    if (
+        extra is not None
+        and extra_gtids
+        and former.setback is None
+        and is_within(extra_gtids, extra.never_acknowledged)
+    ):
+        extra = ExtraTransactions(str(extra_gtids), reason=extra.reason)
+    elif extra is None or not is_same_classification(extra, extra_gtids):
+        extra = classify_errant(extra_gtids, acknowledged, build_history(fence, former))
+    doubt = why_incomparable(cluster, former) or _why_own_writes_lost(cluster, former, primary)
+    return Loss(state, str(extra_gtids), proof, acknowledged=acknowledged).with_doubt(doubt), extra
+
+
+def _why_own_writes_lost(cluster: Cluster, former: Instance, primary: Instance) -> str:
+    """Return a warning if the old primary `former` has lost transactions that it wrote itself, or "" if it has not.
+
+    `former` may then also have lost later transactions that no server has. The comparison uses the current primary plus
+    the GTIDs recorded at the promotion, because the current primary may have lost the same transactions.
+    """
+    inherited = cluster.inherited.get(former.key)
+    if inherited and cluster.role_of(former.key) in (Role.DEPOSED, Role.FENCED):
+        if (state := primary.mariadb_gtid_state) is None:
+            primary = replace(primary, executed_gtid_set=_join_gtid_sets(primary.executed_gtid_set, inherited))
+        else:
+            state = replace(state, binlog_state=_join_gtid_sets(state.binlog_state, inherited))
+            primary = replace(primary, mariadb_gtid_state=state)
+    lost = lost_own(former, primary)
+    return f"{former.key} has lost its own {lost}, and may have lost later transactions" if lost else ""
+
+
+def correct_loss(expected: Loss | None, actual: Loss) -> Loss:
+    """Return the expected loss of a failover, corrected by the comparison with its returned old primary.
+
+    Transactions that were already known to be lost stay in the result, and so does any reason why the loss may be
+    larger.
+    """
+    actual = actual.with_doubt_of(expected)
+    # If the failover named no lost GTIDs, a conclusive comparison replaces its estimate. If only the failover named
+    # some, its estimate stays. If both did, the sets are joined.
+    if expected is None or (not expected.gtid_set and (actual.gtid_set or actual.state is LossState.PROVEN_NONE)):
+        return actual
+    if not actual.gtid_set:
+        return expected
+    if rivals := tuple(dict.fromkeys((*expected.rivals, *actual.rivals))):
+        actual = replace(
+            actual, rivals=rivals, primary_gtid_set=_join_gtid_sets(expected.of_primary, actual.of_primary)
+        )
+    for kind in (MysqlGtidSet, MariadbGtidSet):
+        with suppress(GtidFormatError):
+            return replace(actual, gtid_set=str(kind.parse(f"{expected.gtid_set},{actual.gtid_set}")))
+    return replace(actual, state=LossState.UNKNOWN)
+
+
+def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Recovery:
+    """Return a past failover or switchover with its data loss corrected by what was later found on the old primary.
+
+    The stored record of a finished recovery is immutable, so the correction comes from the first later recovery, such
+    as a rejoin, that found extra transactions on that server. If no client saw them committed, the loss stays as it
+    was: the server may have lost others in its crash.
+
+    Once the old primary has been a replica again, its extra transactions are ordinary errant transactions, not a loss.
+    Two exceptions suggest that clients kept writing to the old address: the server had to be fenced again, or it is
+    MariaDB, whose `read_only` exempts privileged accounts, and was rebuilt within a day.
+
+    Args:
+        recoveries: The recoveries of the cluster, oldest first, including the failover.
+    """
+    repoint = failover.last_step(StepKind.REPOINT, failover.failed)
+    has_returned = repoint is not None and repoint.state is StepState.DONE
+    for later in recoveries[recoveries.index(failover) + 1 :]:
+        # Once the old primary has been promoted again, its transactions have nothing to do with this failover.
+        if later.successor == failover.failed and later.epoch:
+            break
+        is_soon = later.start_time and failover.end_time and later.start_time - failover.end_time < timedelta(days=1)
+        may_be_clients = is_soon and any(step.dialect.mariadb for step in failover.steps)
+        if later.failed != failover.failed or (has_returned and later.kind.attaches and not may_be_clients):
+            continue
+        if not has_returned and failover.loss is not None and failover.loss.state is LossState.UNKNOWN:
+            failover = replace(failover, loss=failover.loss.with_doubt_of(later.loss))
+        if not has_returned and failover.loss is not None and _confirms_no_loss(later):
+            failover = replace(failover, loss=replace(failover.loss, provisional=False))
+        has_returned |= later.kind.attaches and later.state.succeeded
+        if later.extra is not None and later.loss is not None and later.loss.gtid_set:
+            proof = f"corrected by recovery {later.recovery_id}: {later.loss.proof}; {later.extra.reason}"
+            return replace(
+                failover,
+                extra=later.extra,
+                loss=failover.loss
+                if later.extra.harmless
+                else correct_loss(failover.loss, replace(later.loss, proof=proof)),
+            )
+    return failover
+
+
+def _confirms_no_loss(comparison: Recovery) -> bool:
+    """Return whether a recovery has compared a former primary, and found no transaction that a client saw committed."""
+    loss, extra = comparison.loss, comparison.extra
+    if loss is None or extra is None or not extra.harmless or NO_KILL_ASSUMED in extra.reason:
+        return False
+    return loss.state is LossState.PROVEN_NONE or bool(extra.never_acknowledged)
+
+
+def has_lost_only_unacknowledged(failover: Recovery) -> bool:
+    """Return whether the comparison of its old primary has proven that no client saw a lost transaction committed.
+
+    Args:
+        failover: The result of `with_actual_loss`.
+    """
+    loss, extra = failover.loss, failover.extra
+    if loss is None or extra is None or not (extra.harmless and extra.never_acknowledged):
+        return False
+    for kind in (MysqlGtidSet, MariadbGtidSet):
+        with suppress(GtidFormatError):
+            if is_within(kind.parse(loss.gtid_set), extra.never_acknowledged):
+                return True
+    return False
+
+
+def _join_gtid_sets(*gtid_sets: str) -> str:
+    return ",".join(filter(None, gtid_sets))
