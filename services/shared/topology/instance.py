@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec import field
 
-from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ReplicationFilters
 from services.shared.topology.drift import Drift
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, Suspicion
@@ -28,6 +28,7 @@ from services.shared.topology.server import (
     MariadbGtidState,
     SemiSync,
     ServerSettings,
+    is_flushing_each_commit,
 )
 from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.traits import TRAITS, Traits
@@ -39,6 +40,7 @@ SEARCHING_LOG: Final = "-searching"
 """Ends the `skip_trace` of a restarted MariaDB replica while its binary log is searched for such a gap."""
 UNCHECKED_RESTART: Final = "-unchecked"
 """Ends the `skip_trace` of a restarted MariaDB replica whose binary log neither shows a skip nor rules one out."""
+_NO_FILTERS: Final = ReplicationFilters()
 
 
 class PromotionRule(enum.Enum):
@@ -369,6 +371,92 @@ class Instance(Value, frozen=True):
     def may_receive(self) -> bool:
         """Whether it has an IO thread that is not known to be stopped."""
         return not all(channel.is_receiver_stopped for channel in self.channels)
+
+    def may_receive_from(self, source: InstanceKey) -> bool:
+        """Return whether it has a channel from this source whose IO thread is not known to be stopped."""
+        channel = self.channel_from(source)
+        return channel is not None and not channel.is_receiver_stopped
+
+    def channel_from(self, source: InstanceKey) -> ReplicationChannel | None:
+        """Return its channel from a source, which may be an upstream."""
+        return next((channel for channel in (*self.channels, *self.upstreams) if channel.source == source), None)
+
+    def channel_named(self, name: str | None) -> ReplicationChannel | None:
+        """Return the channel or upstream with this name. If `name` is None, return its only channel."""
+        if name is None:
+            return self.channels[0] if len(self.channels) == 1 else None
+        return next((channel for channel in (*self.channels, *self.upstreams) if channel.name == name), None)
+
+    def lag_behind(self, source: InstanceKey) -> timedelta | None:
+        """Return the lag of its channel from a source; None = not known."""
+        channel = self.channel_from(source)
+        return None if channel is None else channel.known_lag
+
+    def uses_file_position(self, source: InstanceKey) -> bool:
+        """Return whether it replicates from a source by file and offset, not by GTID."""
+        channel = self.channel_from(source)
+        return channel is not None and not channel.gtid_positioning
+
+    def applies_from(self, source: InstanceKey) -> bool:
+        """Return whether the applier of its channel from this source runs."""
+        channel = self.channel_from(source)
+        return channel is not None and channel.is_applying
+
+    @property
+    def has_running_applier(self) -> bool:
+        """Whether the applier of any channel or upstream runs."""
+        return any(channel.is_applying for channel in (*self.channels, *self.upstreams))
+
+    @property
+    def configured_delay(self) -> timedelta:
+        """The largest configured delay of its channels; zero without channels."""
+        return max((channel.sql_delay for channel in self.channels), default=timedelta())
+
+    @property
+    def filters(self) -> list[ReplicationFilters | None]:
+        """The replication filters of each channel, with None for a channel whose settings were not read."""
+        return [channel.settings.filters if channel.settings is not None else None for channel in self.channels]
+
+    @property
+    def has_filters(self) -> bool | None:
+        """Whether it has replication filters; None = its settings were not read."""
+        filters = self.filters
+        if any(channel_filters not in (None, _NO_FILTERS) for channel_filters in filters):
+            return True
+        return None if None in filters else False
+
+    @property
+    def is_acknowledging(self) -> bool:
+        """Whether it responds, is connected to a source, and has replica-side semi-sync enabled.
+
+        The IO thread adopts the setting only when it starts. If both threads run, recovery's own reading of the setting
+        allows for that. If the applier is stopped, MariaDB's IO thread cannot be restarted safely, so the setting may
+        be on for hours without effect.
+        """
+        is_in_effect = self.replicating or self.semi_sync.replica_status is not False
+        return self.responds and self.is_receiving and bool(self.semi_sync.replica_enabled) and is_in_effect
+
+    @property
+    def may_have_waiting_commits(self) -> bool:
+        """Whether it responds, has too few semi-sync replicas, and still waits for them, also in its applier."""
+        return self.responds and self.semi_sync.may_block_commits
+
+    @property
+    def flushes_each_commit(self) -> bool:
+        """Whether it is known to keep every acknowledged transaction through a crash of its host."""
+        settings = self.settings
+        return settings is not None and is_flushing_each_commit(settings.flush_log_at_commit, settings.sync_binlog)
+
+    @property
+    def may_lack_gtid_mode(self) -> bool:
+        """Whether it needs `gtid_mode = ON` to give each transaction a GTID, and is not known to have that."""
+        return self.traits.has_gtid_mode and self.gtid_mode.upper() != "ON"
+
+    @property
+    def rejects_row_events(self) -> bool:
+        """Whether its applier stops at a row event, with error 1666."""
+        logs_statements = self.logs_what_it_replicates and self.binlog_format.upper() == "STATEMENT"
+        return logs_statements and not self.traits.applies_any_format
 
     @property
     def has_stopped_thread(self) -> bool:

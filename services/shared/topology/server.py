@@ -62,12 +62,32 @@ class SemiSync(Value, frozen=True):
             return 0
         if self.source_status is None or self.clients is None:
             return None
-        return 0 if self.lacks_replicas else self.wait_for_replica_count or 1
+        return 0 if self.lacks_replicas else self.wait_count
 
     @property
     def lacks_replicas(self) -> bool:
         """Whether commits may be waiting, because fewer replicas are connected than have to acknowledge them."""
-        return bool(self.source_enabled) and (self.clients or 0) < (self.wait_for_replica_count or 1)
+        return bool(self.source_enabled) and (self.clients or 0) < self.wait_count
+
+    @property
+    def wait_count(self) -> int:
+        """The number of replicas that a commit waits for while the source side is enabled; 1 unless it reports more."""
+        return self.wait_for_replica_count or 1
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the source side is enabled, and known not to have fallen back to asynchronous replication."""
+        return bool(self.source_enabled and self.source_status)
+
+    @property
+    def blocks_commits(self) -> bool:
+        """Whether it lacks replicas, and is known to wait for them."""
+        return self.lacks_replicas and self.is_active
+
+    @property
+    def may_block_commits(self) -> bool:
+        """Whether it lacks replicas, and is not known to have stopped waiting for them."""
+        return self.lacks_replicas and self.source_status is not False
 
 
 @dataclass(frozen=True, slots=True)

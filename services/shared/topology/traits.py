@@ -32,11 +32,35 @@ class Traits:
     """One semi-synchronous acknowledgement is enough for it; there is no setting for the number."""
     counts_waiting_commits: bool = False
     """Its GTID position includes commits that still wait for an acknowledgement."""
+    completes_killed_commits: bool = False
+    """`KILL`, and so a fence, completes a commit that waits for an acknowledgement."""
+    acknowledges_at_shutdown: bool = False
+    """A normal shutdown reports waiting commits to their clients as successful."""
+    serves_replica_ahead: bool = False
+    """As a source, it accepts a replica that is ahead, and skips the transactions that the replica has."""
+    stalls_before_until: bool = False
+    """As a semi-synchronous replica, it may not be sent the last events before an `UNTIL` position."""
+    may_revert_channel: bool = False
+    """It does not sync `master.info`, so a power cut can undo the last change of a channel."""
+    hides_channel_password: bool = False
+    """The password of a channel cannot be read from it."""
+    logs_clear_passwords: bool = False
+    """`IDENTIFIED BY` reaches its binary log with the password."""
+    falls_back_from_tls: bool = False
+    """Its channels connect without TLS to a source that has no certificate."""
+    applies_any_format: bool = False
+    """Its applier accepts events of any format, whatever its own `binlog_format` is."""
+    logs_temporary_tables_in_mixed: bool = False
+    """With `binlog_format = MIXED` it replicates temporary tables, as all servers do with `STATEMENT`."""
+    rewinds_only_rows: bool = False
+    """Commits can be cut from its binary log only if that has the format `ROW`."""
 
 
 TRAITS: Final[dict[Flavor | None, Traits]] = {
     None: Traits(),
-    Flavor.MYSQL: Traits(has_gtid_sets=True, has_gtid_mode=True),
+    Flavor.MYSQL: Traits(
+        has_gtid_sets=True, has_gtid_mode=True, acknowledges_at_shutdown=True, serves_replica_ahead=True
+    ),
     Flavor.MARIADB: Traits(
         has_gtid_positions=True,
         lacks_server_uuid=True,
@@ -46,5 +70,14 @@ TRAITS: Final[dict[Flavor | None, Traits]] = {
         refuses_replica_ahead=True,
         waits_for_one_replica=True,
         counts_waiting_commits=True,
+        completes_killed_commits=True,
+        stalls_before_until=True,
+        may_revert_channel=True,
+        hides_channel_password=True,
+        logs_clear_passwords=True,
+        falls_back_from_tls=True,
+        applies_any_format=True,
+        logs_temporary_tables_in_mixed=True,
+        rewinds_only_rows=True,
     ),
 }
