@@ -30,7 +30,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from google.protobuf import json_format
 from primacy.consensus.v1 import registry_pb2
@@ -73,7 +73,7 @@ def with_omitted(
     instances = snapshot.instances
     has_readings = any(file.says(key, "reading") for key in instances)
     flavor = _usual(instance.flavor for instance in instances.values()) or Flavor.MYSQL
-    version = _usual(instance.version for instance in instances.values() if instance.flavor is flavor) or ""
+    version = _usual(instance.version for instance in instances.values() if instance.has_flavor(flavor)) or ""
     binlog_format = _usual(instance.binlog_format for instance in instances.values()) or ""
     answers = Reading(last_checked_time=taken, last_seen_time=taken, last_check_valid=True)
 
@@ -81,11 +81,11 @@ def with_omitted(
         return replace(
             instance,
             flavor=instance.flavor or flavor,
-            version=instance.version or (version if instance.flavor in (None, flavor) else ""),
+            version=instance.version or (version if instance.flavor is None or instance.has_flavor(flavor) else ""),
             binlog_format=instance.binlog_format or binlog_format,
             reading=instance.reading if has_readings or instance.key == failed else answers,
-            log_bin=instance.log_bin is not False,
-            log_replica_updates=instance.log_replica_updates is not False,
+            log_bin=not instance.lacks_binary_log,
+            log_replica_updates=not instance.omits_replicated_from_log,
             read_only=bool(instance.channels) if instance.read_only is None else instance.read_only,
             channels=tuple(
                 _complete(channel, partial(file.channel_says, instance.key, channel.name))
@@ -104,12 +104,12 @@ def _usual(values: Iterable[_Value]) -> _Value | None:
 def _complete(channel: ReplicationChannel, says: Callable[[str], bool]) -> ReplicationChannel:
     by_position = channel.read_position is not None or channel.executed_position is not None
     by_gtid = channel.using_gtid.lower() != "no" if channel.using_gtid else not by_position
-    return replace(
-        channel,
-        io_state=channel.io_state if says("io_state") else _state(channel.io_errno),
-        sql_state=channel.sql_state if says("sql_state") else _state(channel.sql_errno),
-        gtid_positioning=channel.gtid_positioning if says("gtid_positioning") else by_gtid,
-    )
+    defaults: dict[str, Any] = {
+        "io_state": _state(channel.io_errno),
+        "sql_state": _state(channel.sql_errno),
+        "gtid_positioning": by_gtid,
+    }
+    return replace(channel, **{name: value for name, value in defaults.items() if not says(name)})
 
 
 def _state(errno: int) -> ThreadState:

@@ -105,7 +105,7 @@ _OF_A_READER: Final = (
         "restarted-acknowledger-counts-as-read",
         f"{_CORE}.procedures.safety.loss_bounds:_has_all_it_acknowledged",
         "_has_kept_running(replica, failed, now)",
-        "replica.reading.last_check_valid",
+        "replica.responds",
     ),
     Mutant(
         "bounded-rule-accepts-unknown-loss",

@@ -124,7 +124,7 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         return pb.GetStandbysResponse(
             active=record.active_subcluster,
             primary=str(primary.key),
-            primary_responds=primary.reading.last_check_valid,
+            primary_responds=primary.responds,
             standbys=map(standby_to_proto, standbys),
         )
 

@@ -113,7 +113,7 @@ class AgentCopy:
         """Store a prepared backup beside the current data of the server; return the outcome text of the step."""
         began_s, executor, server = monotonic_s(), self._node.executor, self._server
         donor = await executor.read(self._donor)
-        if not donor.reading.last_check_valid or donor.mariadb_gtid_state is None:
+        if not donor.responds or donor.mariadb_gtid_state is None:
             raise _CopyFailed(f"{donor.key} could not be read: {donor.reading.error}")
         copy = await self._transfer()
         position = await executor.gtid_position_at(donor, BinlogPosition(copy.log_file, copy.log_position))
@@ -160,7 +160,7 @@ class AgentCopy:
         executor, server = self._node.executor, self._server
         executor.release([server.key])
         old = await executor.read(server)
-        if not old.reading.last_check_valid:
+        if not old.responds:
             raise _CopyFailed(f"it could not be read: {old.reading.error}")
         if not old.read_only or old.executed_gtid_set != server.executed_gtid_set:
             raise _CopyFailed("it has been writable since its export")
@@ -168,7 +168,7 @@ class AgentCopy:
         await self._order(server, swap=CopyOrder.Swap())
 
         deadline_s, copy = monotonic_s() + MAX_RESTART_S, old
-        while not (copy.reading.last_check_valid and has_restarted(old, copy)):
+        while not (copy.responds and has_restarted(old, copy)):
             if monotonic_s() > deadline_s:
                 raise _CopyFailed(f"it has not started with the copy: see its log on {server.key.host}, and start it")
             await asyncio.sleep(_PAUSE_S)

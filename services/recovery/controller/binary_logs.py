@@ -111,7 +111,7 @@ class BinaryLogs:
         for server in servers.values() if has_policy else map(servers.__getitem__, reports):
             report, policy = reports.get(server.key) or AgentReport(), self._policy(server)
             free_percent = min(report.free_percent.values(), default=100)
-            is_listable = server.log_bin and not server.reading.has_failed
+            is_listable = server.has_binary_log and not server.reading.has_failed
             if not (is_listable and (policy.purges_logs or free_percent < LOW_PERCENT)):
                 continue
             watch = watches[server.key] = self._watches.get(server.key) or _Watch()
@@ -121,7 +121,7 @@ class BinaryLogs:
                 watch.trigger, watch.due_s, watch.pause_s = trigger, -math.inf, _MIN_PAUSE_S
                 # While the disk fills, a purge that has failed is worth another attempt soon.
                 watch.earliest_s = min(watch.earliest_s, now_s + _LOW_PAUSE_S / 3)
-            if server.reading.last_check_valid and not watch.is_busy and now_s >= max(watch.due_s, watch.earliest_s):
+            if server.responds and not watch.is_busy and now_s >= max(watch.due_s, watch.earliest_s):
                 watch.is_busy, watch.due_s = True, math.inf
                 due.append((server, report))
         for key in self._state.log_usage.keys() - watches.keys():

@@ -29,7 +29,7 @@ def members_around(snapshot: TopologySnapshot, failed: InstanceKey, cluster_id: 
     reported = known.reported_replicas if known is not None else ()
     around = {member.key: member for member in snapshot.members(cluster_id)} if cluster_id else {}
     around |= {key: snapshot.instances[key] for key in reported if key in snapshot.instances}
-    return tuple(member for member in around.values() if member.reading.last_check_valid and member.key != failed)
+    return tuple(member for member in around.values() if member.responds and member.key != failed)
 
 
 async def with_configuration(situation: Situation, executor: Executor) -> Situation:
@@ -74,7 +74,7 @@ class CurrentReadings:
         read = [task.result() for task in reading if task not in late]
         for task in reading:
             task.cancel()
-        self._read.update({server.key: server for server in read if server.reading.last_check_valid})
+        self._read.update({server.key: server for server in read if server.responds})
 
 
 def _is_newer(read: Instance, known: Instance | None) -> bool:

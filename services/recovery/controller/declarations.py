@@ -183,9 +183,7 @@ class Declarations:
         return await self._confirmed(str(endpoint), attempt)
 
     def _require_fence(self, record: ClusterRecord, servers: Sequence[Instance]) -> None:
-        responds = any(
-            server.server_uuid == record.server_uuid and server.reading.last_check_valid for server in servers
-        )
+        responds = any(server.server_uuid == record.server_uuid and server.responds for server in servers)
         if not responds and self._node.policies.policy(record.cluster_id).fence_required:
             raise DeclarationRefused(
                 f"{record.endpoint} does not respond, and policy requires a fence;"

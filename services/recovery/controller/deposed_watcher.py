@@ -30,7 +30,6 @@ from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 log = logging.getLogger(__name__)
 
@@ -127,7 +126,7 @@ class DeposedWatcher:
             for primary in sorted(present, key=lambda primary: not primary.reading.has_failed)
             if node_state.ready or primary.reading.has_failed  # These logins would delay the reading of other clusters.
             for replica in node_state.snapshot.direct_replicas(primary.key)
-            if replica.reading.last_check_valid and self._may_change(replica.cluster_id, replica.key)
+            if replica.responds and self._may_change(replica.cluster_id, replica.key)
         )
         self._node.executor.keep_sessions([*present, *absent, *islice(replicas, MAX_IDLE_AT_REPLICAS)], token)
 
@@ -144,7 +143,7 @@ class DeposedWatcher:
             server = self._state.snapshot.at(member.endpoint) if member.role is Role.DEPOSED else None
             if server is None or server.server_uuid not in ("", member.server_uuid) or server.group is not None:
                 continue
-            if not server.reading.last_check_valid and self._may_change(record.cluster_id, server.key):
+            if not server.responds and self._may_change(record.cluster_id, server.key):
                 yield server
 
     def _is_absent(self, cluster_id: str, instance: Instance) -> bool:
@@ -178,7 +177,7 @@ class DeposedWatcher:
         A fence by SQL would complete the commits that wait for a semi-synchronous acknowledgement. After a kill, the
         agent can cut them from the binary log instead.
         """
-        if instance.flavor is not Flavor.MARIADB or not self._node.agents.asks_for_rewinds(instance.key):
+        if not instance.traits.completes_killed_commits or not self._node.agents.asks_for_rewinds(instance.key):
             return False
         member = Cluster(record.cluster_id, record, self._state.snapshot).member_at(instance.key)
         policy = self._node.policies.policy(record.cluster_id, instance.key)
@@ -199,7 +198,7 @@ class DeposedWatcher:
                 log.exception("recovery.former_primary_not_read", extra={"instance": str(instance.key)})
                 await asyncio.sleep(_REST_S)
                 continue
-            if not answer.reading.last_check_valid:
+            if not answer.responds:
                 await asyncio.sleep(_AGAIN_S)
                 continue
             facts = {"instance": str(instance.key), "cluster": primary.cluster_id, "read_only": answer.read_only}

@@ -36,6 +36,7 @@ from services.recovery.core.procedures.safety.durability import (
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.durability import are_commits_waiting, why_not_in_force
 from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now
+from services.shared.topology.instance import responding
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
 
@@ -260,7 +261,7 @@ class DurabilityKeeper:
         """Return False if the default durability would be tried, and recovery's account could not keep it."""
         if with_default_on_trial(situation) is situation:
             return True
-        servers = (server for server in situation.servers if server.reading.last_check_valid)
+        servers = responding(situation.servers)
         checks = (self._node.executor.missing_grants(server, list_needed_tasks(server)) for server in servers)
         return not any(await asyncio.gather(*checks))
 

@@ -263,7 +263,7 @@ class PlannedWorkRequests:
             known = self._state.snapshot.at(endpoint)
             if known is not None and known.cluster_id in self._state.primaries.keys() - {job.cluster_id}:
                 raise WorkRefused(f"{endpoint} belongs to another cluster: retire it there first")
-            is_copying = known is not None and known.reading.last_check_valid and place.role_of(known) is not None
+            is_copying = known is not None and known.responds and place.role_of(known) is not None
             if login is not None and not is_copying:
                 guard = self._node.lease.guard()
                 if guard is None:
@@ -352,7 +352,7 @@ class PlannedWorkRequests:
             released = await self._declarations.release({key: False}, release, dry_run=True)
             return Progress([*progress.effects, *released.effects], settings_remain=released.settings_remain)
         self._require_drain_allowed(cluster_id, [key])
-        if (server := self._state.snapshot.at(key)) and server.reading.last_check_valid and server.channels:
+        if (server := self._state.snapshot.at(key)) and server.responds and server.channels:
             self._node.policies.require(cluster_id, key)
         progress = await self._advance(
             [_Job(cluster_id, partial(drains.detach_server, endpoint=key, options=terms))], wait
@@ -573,7 +573,7 @@ class PlannedWorkRequests:
         others = (server for server in known.servers if server.key != primary.key)
         readings = (primary, *await asyncio.gather(*(node.executor.read(server, settings=True) for server in others)))
         for reading in readings:
-            if reading.reading.last_check_valid:
+            if reading.responds:
                 job.marks.setdefault(reading.key, reading)
         waits = (wait.blocked for wait in self._app.waits if wait.blocked.cluster_id == job.cluster_id)
         return JobContext(

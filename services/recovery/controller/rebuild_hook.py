@@ -17,6 +17,7 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import uses_clone_plugin
 from services.shared.runtime.clock import monotonic_s, until_tick_s
+from services.shared.topology.instance import responding
 from services.shared.topology.key import InstanceKey
 
 _TIMEOUT: Final = timedelta(seconds=30)
@@ -61,7 +62,7 @@ class RebuildHookChecks:
 
     async def _check(self, cluster_id: str) -> None:
         node = self._node
-        running = [member for member in node.state.snapshot.members(cluster_id) if member.reading.last_check_valid]
+        running = responding(node.state.snapshot.members(cluster_id))
         policy = node.policies.policy(cluster_id)
         servers = [server.key for server in running if not uses_clone_plugin(dialect_of(server), policy)]
         self.failures[cluster_id] = failure = await why_hook_would_fail(node, cluster_id, servers)

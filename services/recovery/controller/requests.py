@@ -597,7 +597,7 @@ class Requests:
         # is the primary, its replicas may thus seem to be ahead; the dry run corrects that.
         primary = await self._node.executor.read(known)
         others = await asyncio.gather(*(self._node.executor.read(server) for server in _affected(snapshot, known)))
-        primaries = (primary,) if primary.reading.last_check_valid else ()
+        primaries = (primary,) if primary.responds else ()
         situation, newest = self._node.situation(known.key), snapshot.with_instances((*primaries, *others))
         return replace(situation, cluster=replace(situation.cluster, snapshot=newest))
 

@@ -28,9 +28,7 @@ from services.recovery.core.model.hooks import HookCall
 from services.recovery.core.model.operations import WaitForClients, WriteOptionFile
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery
-from services.recovery.core.model.servers.copies import (
-    BY_AGENTS,
-)
+from services.recovery.core.model.servers.copies import BY_AGENTS
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
@@ -54,7 +52,7 @@ from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
 from services.shared.registry.items import author
 from services.shared.runtime.clock import boottime_ns, monotonic_s, utc_now
 from services.shared.runtime.errors import DomainError, StaleFencingToken
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
@@ -231,7 +229,7 @@ class RecoveryRunner:
         snapshot, recovery = self._newest.snapshot(), self._machine.recovery
         failed = snapshot.instances.get(recovery.failed)
         if failed is not None and recovery.change is None:
-            valid = [replica for replica in snapshot.direct_replicas(failed.key) if replica.reading.last_check_valid]
+            valid = responding(snapshot.direct_replicas(failed.key))
             self._node.executor.prepare(failed, valid, self._guard.token)
             self._prepared = {replica.key for replica in valid}
         if recovery.kind.concerns_replicas:

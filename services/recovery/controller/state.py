@@ -44,7 +44,6 @@ from services.shared.topology.instance import Instance, cluster_of_member, is_en
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import ReadingUpdate, renewed
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import Cluster, SnapshotChanges, TopologySnapshot
 from services.shared.topology.value import altered
 
@@ -331,7 +330,7 @@ class NodeState:
         The server may make a blocked failover possible. But the primary may have returned at the same time, so earlier
         probes no longer prove that the primary is down.
         """
-        if server.reading.last_check_valid and (seen_time := server.reading.last_seen_time) is not None:
+        if server.responds and (seen_time := server.reading.last_seen_time) is not None:
             self._advance_gate_time(server.cluster_id, seen_time)
 
     def _advance_gate_time(self, cluster_id: str, time: datetime) -> None:
@@ -358,7 +357,7 @@ class NodeState:
         is kept across a period in which commits may not have waited for an acknowledgement.
         """
         for server in newer:
-            if server.semi_sync.source_enabled and server.flavor is Flavor.MARIADB:
+            if server.semi_sync.source_enabled and server.traits.counts_waiting_commits:
                 before = self._topology.instance(server.key)
                 if before is not None and before.executed_gtid_set != server.executed_gtid_set:
                     kept = self.previous_readings.get(server.key)

@@ -33,7 +33,6 @@ from services.shared.mysql.extra_transactions import Same
 from services.shared.mysql.gtid import GtidFormatError
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
 
 _RECONNECT_S: Final = 4.0
 """Seconds that a recovery step waits for a host's agent to reconnect; an agent retries after 3.5 s."""
@@ -74,10 +73,10 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, exec
     began_s, number, primary = monotonic_s(), command.step.number, command.primary
     replica = await executor.read(command.instance)
     has, start = get_executed(replica), find_search_start(replica, primary)
-    if not replica.reading.last_check_valid or has is None or start is None:
+    if not replica.responds or has is None or start is None:
         error = replica.reading.error or "its position is not known"
         return RescueResult(number, StepState.FAILED, error=error, reading=replica)
-    if replica.flavor is Flavor.MARIADB and find_own_transactions(replica, primary) != Same():
+    if replica.traits.has_gtid_positions and find_own_transactions(replica, primary) != Same():
         error = "its own transactions have sequence numbers that the primary may have used too"
         return RescueResult(number, StepState.FAILED, error=error, reading=replica)
     try:

@@ -26,14 +26,12 @@ from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.operations import ChangeSource, SetSemiSync
 from services.recovery.core.model.recovery import PromotionPosition
 from services.recovery.core.model.servers.positions import (
-    find_channel,
     get_executed,
     get_received_position,
     get_unapplied,
     has_applied_relay_log,
     has_received,
     subtract,
-    uses_file_position,
 )
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.model.steps.applier import ApplierCommand, ApplierResult, SlowApplierResult
@@ -44,7 +42,7 @@ from services.recovery.execute.work import AnyWork, StepFailed, Work, end_applic
 from services.shared.mysql.errors import MysqlError
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated, parse_gtid_set
 from services.shared.runtime.clock import monotonic_s
-from services.shared.topology.channel import ACCOUNT_ERRORS, BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -92,7 +90,7 @@ class ApplierWatch:
             self._changed_rows = work.session.uncommitted_applier_rows() if work.command.resets_on_progress else 0
             self._activity = work.session.applier_activity()
             self._next_sample_s = monotonic_s() + _SAMPLE_PAUSE_S
-        activity, channel = self._activity, find_channel(state, source)
+        activity, channel = self._activity, state.channel_from(source)
         if work.command.resets_on_progress:
             position = position, channel and channel.read_position, self._changed_rows
         executes = self._deadline.note(position, now_s, busy=bool(activity)) and not why_not_applying(state, source)
@@ -175,7 +173,7 @@ def await_file_position(
     if end is None or not work.session.dialect.mariadb:
         return state, ""
     rest, was_idle = pauses(), False
-    while (channel := find_channel(state, source)) is not None and not has_reached(state, source, end):
+    while (channel := state.channel_from(source)) is not None and not has_reached(state, source, end):
         is_idle = has_received(state, source, end) and work.session.is_applier_idle(channel.name)
         if is_idle and was_idle:  # A parallel worker also looks idle just before it wakes up.
             break
@@ -195,14 +193,14 @@ def _count_missing(target: GtidSet, replica: Instance) -> int:
 
 
 def with_gtid_set(work: AnyWork, outcome: str, state: Instance) -> StepResult:
-    channel = find_channel(state, work.command.step.source) if work.command.step.source else None
+    channel = state.channel_from(work.command.step.source) if work.command.step.source else None
     position = channel.executed_position if channel else None
     return ApplierResult(work.number, StepState.DONE, outcome, gtid_set=state.executed_gtid_set, position=position)
 
 
 def _awaited(work: Work[ApplierCommand], state: Instance, target: GtidSet) -> str:
     """Return the set to wait for: MariaDB can wait only for replicated transactions, not for those the server wrote."""
-    channel = find_channel(state, work.command.source)
+    channel = state.channel_from(work.command.source)
     if not isinstance(target, MariadbGtidSet) or channel is None or work.command.step.kind is StepKind.CATCH_UP:
         return str(target)
     return channel.received_gtid_set
@@ -211,10 +209,10 @@ def _awaited(work: Work[ApplierCommand], state: Instance, target: GtidSet) -> st
 def _why_not_receiving(work: AnyWork, state: Instance) -> str:
     """Return why a replica does not receive from its catch-up source; other replicas need not receive."""
     source = work.command.step.source
-    channel = find_channel(state, source) if source is not None else None
-    if channel is not None and channel.io_state is ThreadState.CONNECTING and channel.io_errno in ACCOUNT_ERRORS:
+    channel = state.channel_from(source) if source is not None else None
+    if channel is not None and channel.is_login_refused:
         return f"it cannot log in at {source}, with error {channel.io_errno}: {channel.io_error}"
-    if channel is None or channel.io_state is not ThreadState.OFF or not channel.io_errno:
+    if channel is None or not channel.is_receiver_stopped or not channel.io_errno:
         return ""
     return f"its IO thread stopped with error {channel.io_errno}: {channel.io_error}"
 
@@ -226,8 +224,8 @@ def with_checkpoint(
 
     Its applier stays stopped if it has; otherwise it is started again.
     """
-    channel = find_channel(state, source)
-    if channel is None or channel.sql_state is not ThreadState.ON or is_there(state):
+    channel = state.channel_from(source)
+    if channel is None or not channel.is_applying or is_there(state):
         return state
     if not work.session.dialect.names_transactions or not is_there(as_if_applied(state, channel)):
         return state
@@ -263,16 +261,16 @@ def trim_relay_log(work: AnyWork, state: Instance, source: InstanceKey) -> Insta
     Returns:
         The replica afterwards. A later call may be necessary, when its applier has made progress.
     """
-    channel = find_channel(state, source)
-    if channel is None or not uses_file_position(state, source) or has_applied_relay_log(state, source):
+    channel = state.channel_from(source)
+    if channel is None or not state.uses_file_position(source) or has_applied_relay_log(state, source):
         return state
-    if channel.io_state is not ThreadState.OFF or channel.sql_state is not ThreadState.ON:
+    if not channel.is_receiver_stopped or not channel.is_applying:
         return state
     alone = _stop_at_end(work, channel)
     if alone is None:
         return state
     work.send(sequences.stop_applying(state, source))
-    stands = find_channel(work.read(), source)
+    stands = work.read().channel_from(source)
     if alone and stands is not None and stands.executed_position is not None:
         work.send(ChangeSource.of(stands, source, stands.executed_position))
     with suppress(StepFailed):
@@ -314,7 +312,7 @@ def await_position(
         state = with_checkpoint(work, state, source, is_there) if exact else state
         if is_there(state):
             return state, ""
-        channel = find_channel(state, source)
+        channel = state.channel_from(source)
         problem = watch.why_stop(state, source, channel and channel.executed_position)
         if problem:
             return state, problem
@@ -326,7 +324,7 @@ def promotion_position_of(work: Work[ApplierCommand], state: Instance) -> Promot
 
     None if one of them is not known, or if the server is writable: then its log has changes that its source lacks.
     """
-    channel = find_channel(state, work.command.source)
+    channel = state.channel_from(work.command.source)
     if channel is None or channel.executed_position is None or state.read_only is not True:
         return None
     own = work.session.end_of_log()
@@ -334,7 +332,7 @@ def promotion_position_of(work: Work[ApplierCommand], state: Instance) -> Promot
 
 
 def has_reached(replica: Instance, source: InstanceKey, place: BinlogPosition) -> bool:
-    channel = find_channel(replica, source)
+    channel = replica.channel_from(source)
     stands = channel.executed_position if channel is not None else None
     return stands is not None and not place.follows(stands)
 
@@ -344,7 +342,7 @@ def is_exactly_at(work: AnyWork, replica: Instance, source: InstanceKey, place: 
 
     Events after it that change no data are allowed; the source's log is checked for this.
     """
-    channel = find_channel(replica, source)
+    channel = replica.channel_from(source)
     stands = channel.executed_position if channel is not None else None
     if stands is None or not has_applied_relay_log(replica, source) or place.follows(stands):
         return False

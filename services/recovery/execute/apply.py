@@ -6,13 +6,11 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.servers.positions import (
-    find_channel,
     get_executed,
     get_received,
     has_applied_relay_log,
     may_have_backlog,
     subtract,
-    uses_file_position,
 )
 from services.recovery.core.model.steps.apply import ApplyCommand
 from services.recovery.core.model.steps.command import StepResult
@@ -28,7 +26,6 @@ from services.recovery.execute.commits import release_read_lock
 from services.recovery.execute.work import Work
 from services.shared.mysql.gtid import is_abbreviated
 from services.shared.runtime.clock import utc_now
-from services.shared.topology.channel import ThreadState
 
 _RECENT: Final = timedelta(milliseconds=100)
 
@@ -37,7 +34,7 @@ def apply(work: Work[ApplyCommand]) -> StepResult:
     """Wait until the candidate has applied its relay log, by GTID or by position."""
     if may_have_backlog(work.instance, work.command.source):
         release_read_lock(work)  # A backup that holds the read lock also keeps the applier from committing.
-    return _apply_by_position(work) if uses_file_position(work.instance, work.command.source) else _apply_by_gtid(work)
+    return _apply_by_position(work) if work.instance.uses_file_position(work.command.source) else _apply_by_gtid(work)
 
 
 def _apply_by_gtid(work: Work[ApplyCommand]) -> StepResult:
@@ -53,8 +50,8 @@ def _apply_by_gtid(work: Work[ApplyCommand]) -> StepResult:
     if subtract(target, has):
         return ApplierWatch(work).failed(f"it no longer has {subtract(target, has)}, which it had received")
     is_applied = not subtract(target, applied) and has_applied_relay_log(state, source)
-    channel = find_channel(state, source)
-    is_stopped = work.session.dialect.mariadb and channel and channel.io_state is channel.sql_state is ThreadState.OFF
+    channel = state.channel_from(source)
+    is_stopped = work.session.dialect.mariadb and channel and channel.is_stopped
     if is_applied and (is_stopped or not may_have_backlog(state, source)):  # The stated loss covers a stopped one.
         return work.done("its relay log had already been applied")
     if is_stopped:
@@ -66,9 +63,9 @@ def _apply_by_gtid(work: Work[ApplyCommand]) -> StepResult:
 def _has_no_backlog(work: Work[ApplyCommand]) -> bool:
     """Return whether a reading that was made a moment ago shows a frozen replica without a backlog."""
     replica, source = work.instance, work.command.source
-    channel, seen_time = find_channel(replica, source), replica.reading.last_seen_time
+    channel, seen_time = replica.channel_from(source), replica.reading.last_seen_time
     is_recent = seen_time is not None and timedelta() <= utc_now() - seen_time < _RECENT
-    is_frozen = channel is not None and channel.io_state is ThreadState.OFF
+    is_frozen = channel is not None and channel.is_receiver_stopped
     return is_recent and is_frozen and not may_have_backlog(replica, source) and not work.session.has_ended
 
 

@@ -18,8 +18,8 @@ from services.recovery.core.model.operations import (
     SetSemiSync,
     StartReplica,
 )
-from services.recovery.core.model.servers.positions import find_channel, get_received
-from services.recovery.core.model.servers.replicate_from import get_configured_delay, with_tls_if_offered
+from services.recovery.core.model.servers.positions import get_received
+from services.recovery.core.model.servers.replicate_from import with_tls_if_offered
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.model.steps.attach import AttachCommand, ChannelCommand, attach_operations
 from services.recovery.core.model.steps.command import StepResult
@@ -37,7 +37,7 @@ from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
 from services.shared.mysql.errors import MysqlError
 from services.shared.mysql.extra_transactions import Has, compare
-from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ThreadState
+from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -100,7 +100,7 @@ def _await_connection(work: Work[AttachCommand], source: InstanceKey) -> Replica
     channel = None
     for _ in polls(_MAX_LOGIN_OF_COPY):
         channel = await_replicating(work, source, work.limits.connect_wait, _start)
-        has_result = channel is None or channel.io_errno or channel.io_state in (ThreadState.ON, ThreadState.OFF)
+        has_result = channel is None or channel.io_errno or channel.is_receiving or channel.is_receiver_stopped
         if has_result or work.command.recovery.kind is not RecoveryKind.REBUILD:
             break
         work.guard.check_wait()
@@ -141,7 +141,7 @@ def _create_channel(
 ) -> None:
     like, account = channel_to_copy(work, state, work.command.successor)
     change = change.with_settings_from(with_tls_if_offered(like, work.members))
-    if delay := get_configured_delay(state):
+    if delay := state.configured_delay:
         change = ChangeSource(replace(change.config, sql_delay=delay))
     work.send_all(reset, (change, start))
     work.send_all((change,), (start,), account.password)
@@ -200,15 +200,11 @@ def _why_not_applying(work: AnyWork, before: Instance, source: InstanceKey) -> s
     for _ in polls(_TRIAL):
         work.guard.check_wait()
         state = work.read()
-        channel = find_channel(state, source)
-        if channel is None or ThreadState.OFF in (channel.io_state, channel.sql_state):
+        channel = state.channel_from(source)
+        if channel is None or channel.has_stopped_thread:
             return f"its replication has stopped: {thread_errors(channel)}"
         if has_executed(state, target):
             return ""
-    if (
-        state.executed_gtid_set != before.executed_gtid_set
-        or get_configured_delay(state)
-        or work.session.applier_activity()
-    ):
+    if state.executed_gtid_set != before.executed_gtid_set or state.configured_delay or work.session.applier_activity():
         return ""
     return f"it has applied no transaction of {source} within {_TRIAL.total_seconds():g} s"

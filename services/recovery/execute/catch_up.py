@@ -12,13 +12,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core.model.operations import StartReplica
-from services.recovery.core.model.servers.positions import (
-    find_channel,
-    get_executed,
-    has_applied_relay_log,
-    subtract,
-    uses_file_position,
-)
+from services.recovery.core.model.servers.positions import get_executed, has_applied_relay_log, subtract
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.applier import ApplierResult
 from services.recovery.core.model.steps.catch_up import CatchUpCommand
@@ -50,7 +44,7 @@ from services.shared.topology.key import InstanceKey
 def catch_up(work: Work[CatchUpCommand]) -> StepResult:
     """Wait until a replica has applied its target set and, if its source is writable, keeps up with the source."""
     source = work.command.step.source
-    positions = source == work.command.source and uses_file_position(work.instance, source)
+    positions = source == work.command.source and work.instance.uses_file_position(source)
     if source == work.command.source and not work.command.keeps_up and not positions:
         return _catch_up_with_blocked(work, source)
     result = _catch_up_by_position(work) if positions else _catch_up_by_gtid(work)
@@ -138,7 +132,7 @@ def _catch_up_by_gtid(work: Work[CatchUpCommand]) -> StepResult:
     target, applied = target_of(work, state), get_executed(state)
     if target is None or applied is None:
         return work.failed(f"its target, {work.command.target!r}, or its own position is not known")
-    channel = find_channel(state, interim)
+    channel = state.channel_from(interim)
     if not subtract(target, applied):
         result = with_gtid_set(work, f"it has all transactions of {interim}", state)
         return _with_log_of_donor(work, result, None) if channel else result
@@ -229,7 +223,7 @@ def _why_behind(work: AnyWork, source: Session, replica: Session, timeout: timed
         work.guard.check_wait()
         position = source.read_server(Instance(source.key)).executed_gtid_set
         state = replica.read_server(Instance(replica.key))
-        if uses_file_position(state, source.key):
+        if state.uses_file_position(source.key):
             keeps_up = _reaches(work, replica, source, short)
         else:
             keeps_up = _soon_has(replica, state, position, short)

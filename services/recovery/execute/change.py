@@ -13,7 +13,6 @@ from services.recovery.core.model.operations import (
     Wait,
     WaitForBatch,
     WaitForClients,
-    find_channel_by_name,
 )
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.model.steps.command import StepResult
@@ -37,7 +36,7 @@ def change(work: AnyWork) -> StepResult:
     for wait in step.get_operations(WaitForClients):
         return work.done(drain_readers(work, wait.timeout))
     for expected in step.get_operations(ExpectSource):
-        channel = find_channel_by_name(before, expected.channel)
+        channel = before.channel_named(expected.channel)
         if channel is None or channel.source not in (expected.source, step.source):
             now = "no server" if channel is None else channel.source
             problem = (

@@ -10,13 +10,13 @@ from typing import Final
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import ChangeSource, SetNetTimeout, StartReplica
-from services.recovery.core.model.servers.positions import find_channel, get_executed, has_applied_relay_log, subtract
+from services.recovery.core.model.servers.positions import get_executed, has_applied_relay_log, subtract
 from services.recovery.core.model.servers.replicate_from import UNKNOWN_HOST_ERROR, choose_source_endpoint
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.advice.login import refused_login_remedy
 from services.shared.mysql.errors import MysqlError
-from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
+from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -26,21 +26,16 @@ _NO_RESPONSE: Final = 2013
 _LOGGING_IN: Final = "unauthenticated user"
 
 
-def receives(replica: Instance, source: InstanceKey) -> bool:
-    channel = find_channel(replica, source)
-    return channel is not None and channel.io_state is not ThreadState.OFF
-
-
 def has_executed(replica: Instance, position: str) -> bool:
     wanted, applied = get_executed(replace(replica, executed_gtid_set=position)), get_executed(replica)
     return wanted is not None and applied is not None and not subtract(wanted, applied)
 
 
 def why_not_applying(state: Instance, source: InstanceKey) -> str:
-    channel = find_channel(state, source)
+    channel = state.channel_from(source)
     if channel is None:
         return "its channel no longer exists"
-    if channel.sql_state is ThreadState.ON:
+    if channel.is_applying:
         return ""
     return f"its applier stopped with error {channel.sql_errno}: {channel.sql_error}" if channel.sql_errno else ""
 
@@ -57,7 +52,7 @@ def thread_errors(channel: ReplicationChannel | None) -> str:
             "the replica has no stored replication account, and recovery has none configured: "
             "set mysql.replication_user"
         )
-    return "; ".join(errors) or f"IO thread {channel.io_state.value}, SQL thread {channel.sql_state.value}"
+    return "; ".join(errors) or "IO thread {}, SQL thread {}".format(*channel.thread_words)
 
 
 def rejoin_remedy(server: InstanceKey, channel: ReplicationChannel | None) -> str:
@@ -75,8 +70,8 @@ def when_applied(
     for _ in polls(work.limits.freeze):
         work.guard.check_wait()
         state = work.read()
-        channel = find_channel(state, source)
-        applies = channel is not None and channel.sql_state is ThreadState.ON
+        channel = state.channel_from(source)
+        applies = channel is not None and channel.is_applying
         if has_applied_relay_log(state, source) or not applies or is_enough(state):
             break
     return state
@@ -87,13 +82,13 @@ def do_commits_wait_for_login(work: AnyWork, source: InstanceKey, channel: Repli
 
     A channel whose applier is stopped does not count, because a restart of its IO thread could delete its relay log.
     """
-    is_connecting = channel.io_state is ThreadState.CONNECTING and channel.io_errno in (0, _NO_RESPONSE)
-    if not is_connecting or channel.sql_state is not ThreadState.ON:
+    is_connecting = channel.is_connecting and channel.io_errno in (0, _NO_RESPONSE)
+    if not is_connecting or not channel.is_applying:
         return False
     try:
         with work.reader(source) as session:
             semi_sync = session.read_semi_sync(Instance(source)).semi_sync
-            if not (semi_sync.lacks_replicas and semi_sync.source_status):
+            if not semi_sync.blocks_commits:
                 return False
             # `stalled` selects SHOW PROCESSLIST: the Performance Schema omits a session until it has sent a user name.
             return any(client.user == _LOGGING_IN for client in session.clients(stalled=True))
@@ -130,11 +125,11 @@ def change_to_address(work: AnyWork, state: Instance, source: InstanceKey) -> St
     Returns:
         None if nothing was changed: the channel has another problem, its relay log is needed, or no address would help.
     """
-    channel = find_channel(state, source)
+    channel = state.channel_from(source)
     if channel is None or channel.io_errno != UNKNOWN_HOST_ERROR or not has_applied_relay_log(state, source):
         return None
     state = work.session.read_settings(state)
-    channel, address = find_channel(state, source), choose_source_endpoint(state, source, work.session.servers())
+    channel, address = state.channel_from(source), choose_source_endpoint(state, source, work.session.servers())
     if channel is None or address in (source, channel.endpoint):
         return None
     stop, start = sequences.stop_and_start(state, channel)

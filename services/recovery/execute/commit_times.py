@@ -15,9 +15,8 @@ from services.recovery.core.model.servers.commit_times import (
     find_continuation,
     why_log_unusable,
 )
-from services.recovery.core.procedures.safety.loss_bounds import flushes_each_commit
 from services.recovery.execute.waiting import polls
-from services.recovery.execute.work import AnyWork, StepFailed, describe, is_applying
+from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import MysqlError
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import BinlogPosition
@@ -58,12 +57,12 @@ def _continuation(work: AnyWork, source_key: InstanceKey) -> BinlogPosition:
         source = session.read_log_settings(session.read_server(Instance(source_key)))
     if problem := why_log_unusable(replica) or why_log_unusable(source):
         raise NoMatch(problem)
-    if not replica.read_only or is_applying(replica):
+    if not replica.read_only or replica.has_running_applier:
         raise NoMatch("it is writable, or its applier runs")
     with closing(work.adapter.commits_backwards(replica.key, go_on)) as log:
         anchor = list(islice(log, ANCHOR_LENGTH))
     has_logged_since_start = bool(anchor) and 0 < replica.process < anchor[0].logged_us // 1_000_000
-    if not (has_logged_since_start or flushes_each_commit(replica)):
+    if not (has_logged_since_start or replica.flushes_each_commit):
         raise NoMatch("it has restarted and does not flush each commit, so its binary log may differ from its tables")
 
     def search() -> BinlogPosition:

@@ -32,8 +32,8 @@ def _refusal(session: Session) -> str:
     if session.is_locked():
         return "a session holds the global read lock"
     semi_sync = session.read_semi_sync(Instance(session.key)).semi_sync
-    if semi_sync.lacks_replicas and semi_sync.source_status is not False:
-        return f"acknowledging replicas: {semi_sync.clients}; commits wait for {semi_sync.wait_for_replica_count or 1}"
+    if semi_sync.may_block_commits:
+        return f"acknowledging replicas: {semi_sync.clients}; commits wait for {semi_sync.wait_count}"
     return ""
 
 

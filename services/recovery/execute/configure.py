@@ -35,7 +35,6 @@ from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import ServerTimeout
 from services.shared.mysql.privileges import INSERT_PLUGIN
 from services.shared.registry.durability import never_falls_back
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
 
@@ -108,11 +107,11 @@ def _risk_to_connection(work: AnyWork) -> str:
         return ""
     for channel in replica.channels:
         source = work.session.servers().at(channel.source)
-        is_awaited = source is not None and source.semi_sync.lacks_replicas and source.semi_sync.source_status
-        may_lose = channel.io_state is ThreadState.ON and not (is_awaited or is_address(channel.endpoint.host))
+        is_awaited = source is not None and source.semi_sync.blocks_commits
+        may_lose = channel.is_receiving and not (is_awaited or is_address(channel.endpoint.host))
         if may_lose and work.adapter.is_unresolvable(channel.endpoint, work.guard.check_wait):
             return f"not now: it could not connect again, because DNS does not resolve {channel.endpoint.host}"
-        user = channel.settings.user if channel.settings and channel.io_state is ThreadState.ON else ""
+        user = channel.settings.user if channel.settings and channel.is_receiving else ""
         if user and work.adapter.has_expired_password(channel.source, user):
             return f"not now: it could not connect again, because the password of {user} has expired"
     return ""
@@ -185,7 +184,7 @@ def _risk_to_relay_log(work: AnyWork, operation: Operation) -> str:
     if work.command.step.get_operations(SetBinlogFormat):  # MySQL keeps its relay log when the applier restarts.
         return ""
     state, source = work.read(), work.instance.sources[0]
-    applies = all(channel.sql_state is ThreadState.ON for channel in state.channels)
+    applies = all(channel.is_applying for channel in state.channels)
     if operation == StopReplica() or (isinstance(operation, SetChannelTimers) and not applies):
         return "" if has_applied_relay_log(when_applied(work, source), source) else "it has not applied its relay log"
     return why_not_reconnect(state, source)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from services.recovery.core.model.operations import ChangeSource
-from services.recovery.core.model.servers.positions import find_channel
 from services.recovery.core.model.servers.replicate_from import with_tls_if_offered
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.interpreter import copied_channel
@@ -14,7 +13,7 @@ def demote(work: AnyWork) -> StepResult:
     """Configure the old primary's channel from the new one, like the existing one in reverse, without starting it."""
     successor = work.command.successor
     state, outcome = work.read(), f"its channel from {successor} is configured"
-    if find_channel(state, successor) is None:
+    if state.channel_from(successor) is None:
         like, account = copied_channel(work, successor, work.instance.key)
         if like is None or account is None:
             outcome = f"no channel or replication account to copy is known: it has no channel from {successor}"

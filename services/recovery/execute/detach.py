@@ -7,17 +7,12 @@ from typing import Final
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import ChangeSource, EnableEvent
-from services.recovery.core.model.servers.positions import (
-    build_salvage_statements,
-    describe_kept_relay_log,
-    find_channel,
-)
+from services.recovery.core.model.servers.positions import build_salvage_statements, describe_kept_relay_log
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.detach import detach_operations
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.promote import send_events
 from services.recovery.execute.work import AnyWork, StepFailed
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.key import InstanceKey
 
 _LATER_EVENTS_S: Final = 10.0
@@ -45,10 +40,10 @@ def _finish_promotion(work: AnyWork) -> StepResult:
 def _detach(work: AnyWork, source: InstanceKey) -> StepResult:
     """Keep a replica from connecting to its source, and preserve its relay log if that is not applied."""
     state = work.read()
-    channel = find_channel(state, source)
+    channel = state.channel_from(source)
     if channel is None:
         return work.done(f"it does not replicate from {source}")
-    if channel.io_state is not ThreadState.OFF:
+    if not channel.is_receiver_stopped:
         work.send_all(sequences.stop_receiving(state, source))
     state = when_applied(work, source)
     if outcome := describe_kept_relay_log(state, source):
@@ -60,7 +55,7 @@ def _detach(work: AnyWork, source: InstanceKey) -> StepResult:
     stop, change = planned
     assert isinstance(change, ChangeSource)
     work.send_all((stop,), (change,))
-    channel = find_channel(work.read(), source)
+    channel = work.read().channel_from(source)
     if channel is not None and channel.executed_position is not None and change.needs_position:
         change = change.at(channel.executed_position)
     work.send_all((change,))

@@ -26,7 +26,6 @@ from services.recovery.core.model.cluster.situation import as_unreachable
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.operations import Wait
 from services.recovery.core.model.servers.inventory import Table
-from services.recovery.core.model.servers.positions import uses_file_position
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.model.steps.applier import ApplierCommand
@@ -111,7 +110,7 @@ from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor, WaitCause
+from services.shared.topology.server import WaitCause
 
 log = logging.getLogger(__name__)
 
@@ -194,7 +193,7 @@ class StepExecutor:
         self._begin_opening(self._fences, failed.key, connection, token)
         for replica in replicas:
             if (idle := self._idle.take(replica.key, token)) is not None:
-                if failed.reading.last_check_valid:  # Without an outage there is time for a login with new privileges.
+                if failed.responds:  # Without an outage there is time for a login with new privileges.
                     idle.close()
                 else:
                     self._keep(idle)
@@ -392,7 +391,7 @@ class StepExecutor:
         if isinstance(command, FreezeCommand):
             assert command.instance is not None
             # Without GTID, half a transaction can be found only after the IO thread has stopped.
-            waits = uses_file_position(command.instance, command.source)
+            waits = command.instance.uses_file_position(command.source)
             return limits.replica + (limits.stopping if waits else timedelta())
         return limits.replica if command.promotes else None
 
@@ -409,7 +408,7 @@ class StepExecutor:
         A host that did not respond last time gets a thread only after it accepts connections: otherwise, after the loss
         of a data centre, its servers would occupy all threads that other recoveries need.
         """
-        if not instance.reading.last_check_valid:
+        if not instance.responds:
             within = self._settings.connection.connect_timeout
             if await self._adapter.answered_attempt(instance.key, within) is None:
                 return as_unreachable(instance, "no connection in time")
@@ -421,7 +420,7 @@ class StepExecutor:
             limit.end()
 
     async def privileged_clients(self, instance: Instance) -> set[str]:
-        if instance.flavor is not Flavor.MARIADB or instance.stalled:
+        if not instance.traits.lacks_super_read_only or instance.stalled:
             return set()
         return await self._ask(instance, lambda session: session.privileged_clients(), otherwise=set())
 
@@ -450,7 +449,7 @@ class StepExecutor:
         return account.user, account.password
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
-        if not instance.reading.last_check_valid:
+        if not instance.responds:
             return ServerDetails()
         if request.kind is ChangeKind.INJECT_EMPTY:
             scan = partial(self._adapter.changes_data, instance.key, request.gtid_set)

@@ -63,7 +63,7 @@ from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeo
 from services.shared.mysql.own_writes import own_position
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import Flavor, WaitCause
+from services.shared.topology.server import WaitCause
 
 _GRACE: Final = timedelta(milliseconds=100)
 """How long a fence lets running statements end by themselves."""
@@ -124,7 +124,7 @@ def _make_read_only(work: AnyWork) -> StepResult:
         )
     state, wrote = work.read(), work.session.wrote_since_start()
     outcome, writers = f"read-only; application sessions closed: {killed}", None
-    if state.flavor is Flavor.MARIADB:  # One statement killed them, and does not return their number.
+    if state.traits.lacks_super_read_only:  # One statement killed them, and does not return their number.
         writers = work.session.unbound_accounts()
         outcome = f"{how_read_only(writers)}; application sessions were closed"
     return FenceResult(
@@ -153,7 +153,7 @@ def _operations(work: AnyWork) -> Operations:
     elif actual.is_partly_fenced:  # An earlier fence may have waited behind an applier.
         actual = work.session.read_semi_sync(actual)
     waits_as_planned = bool(actual.semi_sync.source_enabled) is bool(assumed.semi_sync.source_enabled)
-    if assumed.stalled or assumed.flavor is not actual.flavor or not waits_as_planned:
+    if assumed.stalled or not assumed.has_flavor_of(actual) or not waits_as_planned:
         planned = fence_operations(actual)
     if is_offline:  # An earlier fence was started but not completed.
         return tuple(dict.fromkeys((*planned, AllowWriteTransactions(), SetOfflineMode(False))))

@@ -12,18 +12,12 @@ from typing import Final
 
 from services.recovery.core.model.operations import Operation
 from services.recovery.core.model.sequences import stop_receiving
-from services.recovery.core.model.servers.positions import (
-    find_channel,
-    get_received,
-    get_received_position,
-    has_applied_relay_log,
-    uses_file_position,
-)
+from services.recovery.core.model.servers.positions import get_received, get_received_position, has_applied_relay_log
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.freeze import FreezeCommand
 from services.recovery.execute.applier import may_have_partial_transaction, trim_relay_log
-from services.recovery.execute.channels import receives, why_not_applying
+from services.recovery.execute.channels import why_not_applying
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, Work
@@ -43,18 +37,23 @@ request after each event.
 def freeze(work: Work[FreezeCommand]) -> StepResult:
     """Stop a replica from receiving, and read its GTID set or position."""
     source, before = work.command.source, None if work.command.current else work.read()
-    if before is not None and find_channel(before, source) is None:
+    if before is not None and before.channel_from(source) is None:
         # It was re-pointed since discovery read it. Frozen, it would stay behind, because no later step includes it.
         outcome = f"left unchanged: it now replicates from {', '.join(map(str, before.sources)) or 'no server'}"
         return StepResult(work.number, StepState.SKIPPED, outcome, reading=before)
-    if uses_file_position(work.instance, source):
+    if work.instance.uses_file_position(source):
         return _freeze_by_position(work, source, before)
     # MariaDB keeps its relay log only while a thread runs, and an applier with a backlog may still fail. So the IO
     # thread of a replica that does not replicate is stopped only when the promotion is next.
     if work.session.dialect.mariadb and work.command.recovery.successor is None:
         state = before or work.read()
-        channel = find_channel(state, source)
-        if channel and receives(state, source) and not channel.replicating and not has_applied_relay_log(state, source):
+        channel = state.channel_from(source)
+        if (
+            channel
+            and state.may_receive_from(source)
+            and not channel.replicating
+            and not has_applied_relay_log(state, source)
+        ):
             return work.done("still applying: its IO thread is stopped later", state, work.command.step.statements)
     state = _stopped(work, before)
     return _frozen(work, f"received {_shown(get_received(state, source))}", state)
@@ -68,7 +67,7 @@ def _freeze_by_position(work: Work[FreezeCommand], source: InstanceKey, before: 
 
 
 def _frozen(work: Work[FreezeCommand], outcome: str, state: Instance) -> StepResult:
-    stopping = "; its IO thread is stopping" if receives(state, work.command.source) else ""
+    stopping = "; its IO thread is stopping" if state.may_receive_from(work.command.source) else ""
     sent = (_stop_of(work, state),)
     amended = None if sent == work.command.step.operations else sent
     return replace(work.done(f"{outcome}{stopping}", reading=state), operations=amended)
@@ -77,7 +76,7 @@ def _frozen(work: Work[FreezeCommand], outcome: str, state: Instance) -> StepRes
 def _stop_of(work: Work[FreezeCommand], state: Instance | None) -> Operation:
     """Return the stop of the channel as a reading shows it, which may be with another name than in the plan."""
     source = work.command.source
-    if state is None or find_channel(state, source) is None:
+    if state is None or state.channel_from(source) is None:
         return work.command.step.operations[0]
     return stop_receiving(state, source)[0]
 
@@ -100,7 +99,7 @@ def _stopped(work: Work[FreezeCommand], state: Instance | None) -> Instance:
             continue
         state = _at_rest(work, source)
         # A statement without an answer may never have reached the server.
-        if not receives(state, source) or (not ended and any(client.id == sender for client in work.clients())):
+        if not state.may_receive_from(source) or (not ended and any(client.id == sender for client in work.clients())):
             return state
     raise StepFailed(f"it completed {work.sql(stop)[0]}, and reports that it still receives", (stop,))
 
@@ -109,7 +108,7 @@ def _at_rest(work: AnyWork, source: InstanceKey) -> Instance:
     """Return a stopping replica once its received position no longer changes."""
     state = work.read()
     deadline = monotonic_s() + work.limits.freeze.total_seconds()
-    while receives(state, source) and monotonic_s() < deadline:
+    while state.may_receive_from(source) and monotonic_s() < deadline:
         sleep(_QUIET_S)
         before, state = state, work.read()
         if _place(before, source) == _place(state, source):
@@ -118,7 +117,7 @@ def _at_rest(work: AnyWork, source: InstanceKey) -> Instance:
 
 
 def _place(state: Instance, source: InstanceKey) -> tuple[object, ...]:
-    channel = find_channel(state, source)
+    channel = state.channel_from(source)
     return () if channel is None else (channel.received_gtid_set, channel.read_position)
 
 
@@ -134,7 +133,7 @@ def _without_partial_transaction(work: AnyWork, state: Instance, source: Instanc
     Other replicas received another part of it; compared by position, they would seem to be ahead or behind. It can be
     determined only after the IO thread has stopped.
     """
-    within = work.limits.stopping if receives(state, source) else work.limits.freeze
+    within = work.limits.stopping if state.may_receive_from(source) else work.limits.freeze
     for _ in polls(within):
         state = trim_relay_log(work, state, source)
         if not may_have_partial_transaction(work, state, source) or why_not_applying(state, source):

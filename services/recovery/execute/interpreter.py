@@ -38,9 +38,8 @@ from services.recovery.core.model.operations import (
     WaitForReplication,
     WaitForSource,
     WaitForTransactions,
-    find_channel_by_name,
 )
-from services.recovery.core.model.servers.positions import find_channel, has_applied_relay_log
+from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.recovery.core.model.servers.replicate_from import UNKNOWN_HOST_ERROR, describe_changed_settings
 from services.recovery.core.model.step import StepKind
 from services.recovery.execute.accounts import ReplicationAccount
@@ -59,13 +58,7 @@ from services.recovery.execute.upstream import expect_password, upstream_passwor
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import BACKED_UP, AnyWork, StepFailed, Work, describe
 from services.shared.mysql.errors import MysqlError
-from services.shared.topology.channel import (
-    NO_PUBLIC_KEY,
-    BinlogPosition,
-    ChannelSettings,
-    ReplicationChannel,
-    ThreadState,
-)
+from services.shared.topology.channel import NO_PUBLIC_KEY, BinlogPosition, ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -130,7 +123,7 @@ def _repoint(work: AnyWork, stop: StopReplica, repoint: ChangeSource, start: Sta
     except StepFailed as failed:
         if failed.refusal is None or failed.refusal.number != BACKED_UP:
             raise
-        channel = find_channel_by_name(work.read(), name)
+        channel = work.read().channel_named(name)
         if channel is None or not channel.gtid_positioning:  # The positioning changes only while both are stopped.
             raise
         _change_receiver(work, name, repoint.for_io_thread_only())
@@ -147,7 +140,7 @@ def _start(work: AnyWork, start: StartReplica) -> None:
     except StepFailed as failed:
         if not is_damaged(failed):
             raise
-        channel = find_channel_by_name(work.session.read_settings(work.read()), start.channel)
+        channel = work.session.read_settings(work.read()).channel_named(start.channel)
         if channel is None or not channel.gtid_positioning:
             raise
         renew_relay_log(work, channel)
@@ -192,7 +185,7 @@ def _send_without_super_read_only(work: AnyWork, operation: Operation) -> None:
 
 def _keeps_source(work: AnyWork, change: ChangeSource) -> bool:
     """Return whether a channel already has the source of a change, as in the undo of a refused one."""
-    channel = find_channel_by_name(work.read(), change.config.name)
+    channel = work.read().channel_named(change.config.name)
     return channel is not None and change.config.source in (channel.source, channel.endpoint)
 
 
@@ -214,7 +207,7 @@ def _position(work: AnyWork, of: PositionOf, channel_name: str | None = None) ->
         if of.own_log:
             position = session.end_of_log()
         else:
-            channel = find_channel_by_name(session.read_server(Instance(of.instance)), channel_name)
+            channel = session.read_server(Instance(of.instance)).channel_named(channel_name)
             position = channel.executed_position if channel is not None else None
     if position is None:
         raise StepFailed(f"{of.instance} reports no position: try again after it has received an event")
@@ -223,7 +216,7 @@ def _position(work: AnyWork, of: PositionOf, channel_name: str | None = None) ->
 
 def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
     """Return when the server has reached the goal of a wait, or raise `StepFailed`."""
-    channel = find_channel_by_name(before, wait.channel)
+    channel = before.channel_named(wait.channel)
     if isinstance(wait, WaitForReplication):
         _await_replication(work, wait, channel)
         return
@@ -245,7 +238,7 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
         state = work.read()
         if is_reached(state):
             return
-        channel = find_channel_by_name(state, wait.channel)
+        channel = state.channel_named(wait.channel)
         if channel is not None and channel.sql_errno:
             break
     cause, late = thread_errors(channel), f"not within {wait.timeout.total_seconds():g} s"
@@ -260,8 +253,8 @@ def _await_batch(work: AnyWork, wait: WaitForBatch) -> None:
     for _ in polls(wait.timeout):
         work.guard.check_wait()
         state = work.read()
-        channel = find_channel_by_name(state, wait.channel)
-        is_stopped = channel is None or channel.sql_state is ThreadState.OFF
+        channel = state.channel_named(wait.channel)
+        is_stopped = channel is None or channel.is_applier_stopped
         # The threads and the GTID set are not read at the same instant.
         if has_executed(work.read() if is_stopped else state, wait.gtid_set):
             return
@@ -287,11 +280,11 @@ def _await_login(work: AnyWork, wait: WaitForLogin, before: ReplicationChannel |
 
 def _has_logged_in(channel: ReplicationChannel) -> bool:
     """Return whether a source has answered the request for its log; the IO thread is shown as running before that."""
-    return channel.io_errno in _POSITION_REFUSED or (channel.io_state is ThreadState.ON and bool(channel.read_position))
+    return channel.io_errno in _POSITION_REFUSED or (channel.is_receiving and bool(channel.read_position))
 
 
 def _await_source(work: AnyWork, wait: WaitForSource) -> None:
-    channel = find_channel_by_name(work.read(), wait.channel)
+    channel = work.read().channel_named(wait.channel)
     if channel is None:
         raise StepFailed(thread_errors(None))
     received = channel.received_gtid_set
@@ -340,8 +333,7 @@ def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) ->
         return lambda state: has_applied_relay_log(state, channel.source) is True
     position = _position(work, wait.position_of)
     if wait.exact:
-        stopped = position, ThreadState.OFF
-        return lambda state: any((now.executed_position, now.sql_state) == stopped for now in state.channels)
+        return lambda state: any(now.executed_position == position and now.is_applier_stopped for now in state.channels)
     return lambda state: has_reached(state, channel.source, position)
 
 
@@ -398,11 +390,11 @@ def _poll_channel(
     for _ in polls(timeout):
         state = work.read()
         is_unchanged = channel is not None and any(other.endpoint == channel.endpoint for other in state.channels)
-        if is_unchanged and find_channel(state, source) is None:
+        if is_unchanged and state.channel_from(source) is None:
             continue  # If the first probe of an address fails, discovery lists it as another server until the next one.
-        channel = find_channel(state, source)
+        channel = state.channel_from(source)
         if channel is not None and is_reached(channel):
-            return find_channel(work.session.read_settings(state), source)
+            return work.session.read_settings(state).channel_from(source)
         if channel is None or why_not_applying(state, source):
             break
         # A cancellation rolls a step back, or ends a change that has sent its statements; any other step is completed.
@@ -422,7 +414,7 @@ def copied_channel(
     """Return the channel of a replica from a source, and a replication account."""
     with work.reader(replica) as session:
         state = session.read_settings(session.read_server(Instance(replica)))
-        channel = find_channel(state, source)
+        channel = state.channel_from(source)
         if channel is None:
             return None, None
         account = session.replication_account(channel.name)

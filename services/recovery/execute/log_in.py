@@ -6,13 +6,11 @@ from contextlib import suppress
 from dataclasses import replace
 
 from services.recovery.core.model.operations import WaitForTransactions
-from services.recovery.core.model.servers.positions import find_channel
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.log_in import is_visit
 from services.recovery.execute.interpreter import interpret
 from services.recovery.execute.work import AnyWork, StepFailed
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import is_address
 
@@ -34,15 +32,15 @@ def log_in(work: AnyWork) -> StepResult:
                 interpret(work, work.command.step.undo, work.session.read_settings(work.read()))
         return replace(work.result_of(failed), remaining=(), reading=work.read())
     state, successor = work.read(), work.command.successor
-    channel = find_channel(state, successor)
+    channel = state.channel_from(successor)
     at = f" at {channel.endpoint}" if channel is not None and channel.endpoint != successor else ""
     return work.done(f"has logged in to {successor}{at}", state)
 
 
 def _would_stop_in_lookup(work: AnyWork, replica: Instance) -> bool:
     """Return whether a stop would wait for DNS: a semi-synchronous IO thread of MariaDB first looks its source up."""
-    channel, adapter = find_channel(replica, work.command.recovery.failed), work.adapter
-    if channel is None or channel.io_state is not ThreadState.ON or is_address(channel.endpoint.host):
+    channel, adapter = replica.channel_from(work.command.recovery.failed), work.adapter
+    if channel is None or not channel.is_receiving or is_address(channel.endpoint.host):
         return False
     return (
         work.session.dialect.mariadb

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.recovery.core.model.servers.positions import find_channel
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.preflight import PreflightResult
@@ -26,7 +25,7 @@ def preflight(work: AnyWork) -> StepResult:
         return work.failed(f"primacy's account lacks {', '.join(lacking)} there: grant it", reading=state)
     if state.key == work.command.recovery.failed:
         return _preflight_primary(work, state)
-    channel = find_channel(state, work.command.recovery.failed)
+    channel = state.channel_from(work.command.recovery.failed)
     has_account = channel is not None and work.session.replication_account(channel.name) is not None
     refused = _refused_logins(work, state)
     outcome = refused or "ready"

@@ -30,7 +30,7 @@ from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.fence import UNNAMED_CLIENT
 from services.recovery.execute.waiting import polls
-from services.recovery.execute.work import AnyWork, StepFailed, is_applying, keep_read_lock
+from services.recovery.execute.work import AnyWork, StepFailed, keep_read_lock
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.foreign_writes import foreign_writes
 from services.shared.topology.instance import Instance
@@ -106,7 +106,7 @@ def resume_after_foreign_writes(work: AnyWork, before: Instance) -> None:
     Args:
         before: The server at the start of this step, with its upstreams.
     """
-    if not foreign_writes(before) or not foreign_writes(server := work.read()) or is_applying(server):
+    if not foreign_writes(before) or not foreign_writes(server := work.read()) or server.has_running_applier:
         return
     bound = work.limits.block_wait
     work.send(SetReadLock(True), bound)
@@ -135,7 +135,7 @@ def _require_bound(work: AnyWork, start: Operations) -> None:
         work.send_all([altered(both, threads=Threads.IO) for both in start if isinstance(both, StartReplica)])
     if overriding := _still_writing(work):
         # An applier cannot be stopped under this session's lock.
-        is_kept = not is_applying(work.read()) and keep_read_lock(work)
+        is_kept = not work.read().has_running_applier and keep_read_lock(work)
         work.send(SetReadLock(False), work.limits.fence_statement)
         is_kept = is_kept or keep_read_lock(work)
         effect = "stays locked and applies nothing" if is_kept else "could not be locked"

@@ -20,13 +20,12 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.promote import PromoteCommand, PromoteResult
-from services.recovery.core.procedures.safety.loss_bounds import flushes_each_commit
 from services.recovery.execute.commits import admit_writes, release_locks
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe, end_waiting_appliers
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import has_restarted
 
@@ -42,16 +41,14 @@ def promote(work: Work[PromoteCommand]) -> StepResult:
     switches, writable = step.get_operations(SetSemiSync), step.get_operations(SetReadOnly)
     work.session.read_ahead(Ahead.SERVER, *(() if switches else _BEFORE_WRITES))
     state, in_pair = work.read(), step.source is not None
-    settled = all(
-        channel.source == step.source and channel.io_state is not ThreadState.OFF for channel in state.channels
-    )
+    settled = all(channel.source == step.source and not channel.is_receiver_stopped for channel in state.channels)
     if opens and settled and state.read_only is False and not state.super_read_only:
         work.send_all(switches)
         admit_writes(work)
         result = PromoteResult(work.number, StepState.DONE, "it was already writable", is_start_left=in_pair)
         return _with_events(work, result)
     # The guards have judged its former process. Without a channel, an earlier attempt has already promoted it.
-    if state.channels and has_restarted(work.instance, state) and not flushes_each_commit(work.instance):
+    if state.channels and has_restarted(work.instance, state) and not work.instance.flushes_each_commit:
         return work.failed("it has just restarted, and may have lost transactions: it does not flush each commit")
     rest = _channel_operations(work, state)
     work.session.unpromoted = state.read_only is True
@@ -86,7 +83,7 @@ def _do_commits_wait_for_repoints(work: AnyWork, state: Instance) -> bool:
     To stop the applier and delete the relay log takes 40 to 120 ms. A channel that receives nothing can wait for that.
     """
     waits = any(switch.source for switch in work.command.step.get_operations(SetSemiSync))
-    is_frozen = all(channel.io_state is ThreadState.OFF for channel in state.channels)
+    is_frozen = not state.may_receive
     return waits and is_frozen and work.command.recovery.kind.begins_with_freeze
 
 
@@ -96,7 +93,7 @@ def _is_stopping(work: AnyWork, channel: ReplicationChannel) -> bool:
     A frozen semi-synchronous thread of MariaDB connects once more before it ends, and is shown as running meanwhile.
     """
     is_frozen = work.command.recovery.kind.counts_as_promotion and channel.source == work.command.source
-    return channel.io_state is ThreadState.CONNECTING or (is_frozen and channel.io_state is ThreadState.ON)
+    return channel.is_connecting or (is_frozen and channel.is_receiving)
 
 
 def _channel_operations(work: AnyWork, state: Instance) -> Operations:

@@ -19,7 +19,6 @@ from typing import Final
 
 from services.recovery.core.model.operations import KillStatement
 from services.recovery.core.model.servers.positions import get_executed, get_received, subtract_if_known
-from services.recovery.core.procedures.safety.durability import is_acknowledging
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.mysql.errors import MysqlError, StatementFailed
@@ -56,5 +55,5 @@ def _has_whole_log(work: AnyWork, replica: Instance, primary: Instance) -> bool:
         replica = session.read_semi_sync(session.read_server(replica))
         logged, received = get_executed(primary), get_received(replica, primary.key)
         if logged is not None and received is not None and primary.key in replica.sources:
-            return is_acknowledging(replica) and not subtract_if_known(logged, received)
+            return replica.is_acknowledging and not subtract_if_known(logged, received)
     return False

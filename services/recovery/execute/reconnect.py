@@ -9,14 +9,13 @@ from typing import Final
 from services.recovery.core.model import sequences
 from services.recovery.core.model.errors import GivenUp
 from services.recovery.core.model.operations import ChangeSource, StopReplica, Threads, find_started_threads
-from services.recovery.core.model.servers.positions import find_channel, has_applied_relay_log
+from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.recovery.core.model.step import STOP_PENDING, StepKind
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.execute.channels import (
     change_to_address,
     do_commits_wait_for_login,
-    receives,
     temporary_net_timeout,
     thread_errors,
 )
@@ -24,7 +23,7 @@ from services.recovery.execute.interpreter import await_replicating
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.runtime.clock import sleep
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.key import InstanceKey
 
 _MAX_NET_TIMEOUT: Final = timedelta(seconds=5)
@@ -64,7 +63,7 @@ def _restart(work: AnyWork) -> StepResult:
         return work.failed(risk)
     has_address = Threads.SQL in find_started_threads((start,)) and change_to_address(work, state, step.source)
     work.send_all((start,))
-    if has_address and (by_name := find_channel(state, step.source)):
+    if has_address and (by_name := state.channel_from(step.source)):
         return _await_connection_by_address(work, by_name)
     return work.done("its IO thread was restarted")
 
@@ -78,11 +77,12 @@ def _await_connection_by_address(work: AnyWork, by_name: ReplicationChannel) -> 
     channel = await_replicating(work, source, work.limits.connect_wait)
     if channel is None:
         return work.failed(thread_errors(None))
-    if channel.io_state is ThreadState.ON or do_commits_wait_for_login(work, source, channel):
+    if channel.is_receiving or do_commits_wait_for_login(work, source, channel):
         return work.done(f"it now connects to {channel.endpoint}, because it cannot resolve {by_name.endpoint.host}")
     stop, start = sequences.stop_and_start(work.instance, channel)
     work.send_all((StopReplica(Threads.IO, stop.channel),), (start,))
-    stopped = find_channel(state := work.session.read_settings(work.read()), source)
+    state = work.session.read_settings(work.read())
+    stopped = state.channel_from(source)
     if stopped is not None and has_applied_relay_log(state, source):  # It may have connected before the stop.
         work.send_all((stop,), (start,))
         position = None if stopped.gtid_positioning else stopped.executed_position
@@ -106,7 +106,7 @@ def _stop(work: AnyWork, stop: StopReplica, source: InstanceKey) -> bool:
             return True
     for _ in polls(work.limits.stopping - first_wait):
         # MariaDB ignores a start until the statement has ended.
-        if not receives(work.read(), source) and all(client.id != sender for client in work.clients()):
+        if not work.read().may_receive_from(source) and all(client.id != sender for client in work.clients()):
             return True
         try:
             work.guard.check_wait()

@@ -18,18 +18,13 @@ from services.recovery.core.model.operations import (
     with_running_threads,
 )
 from services.recovery.core.model.servers.positions import (
-    find_channel,
     get_executed,
     get_received,
     get_unapplied,
     has_applied_relay_log,
     subtract_if_known,
 )
-from services.recovery.core.model.servers.replicate_from import (
-    describe_changed_settings,
-    get_configured_delay,
-    may_be_in_lookup,
-)
+from services.recovery.core.model.servers.replicate_from import describe_changed_settings, may_be_in_lookup
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.repoint import (
@@ -40,7 +35,7 @@ from services.recovery.core.model.steps.repoint import (
     UnfencedResult,
 )
 from services.recovery.execute.applier import MIN_LONG_BACKLOG, await_position, has_reached, is_exactly_at
-from services.recovery.execute.channels import receives, thread_errors, when_applied
+from services.recovery.execute.channels import thread_errors, when_applied
 from services.recovery.execute.client_drain import close_sessions
 from services.recovery.execute.interpreter import Starter, await_replicating, interpret
 from services.recovery.execute.privileged_clients import (
@@ -57,12 +52,11 @@ from services.recovery.execute.work import (
     StillStopping,
     Work,
     end_application_sessions,
-    is_applying,
     keep_read_lock,
 )
 from services.shared.mysql.errors import MysqlError
 from services.shared.mysql.extra_transactions import Has, compare, without_writer
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import SemiSync
@@ -113,7 +107,7 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
 
 def _change_source(work: Work[RepointCommand], state: Instance) -> StepResult:
     source, successor = work.command.source, work.command.step.source or work.command.successor
-    before, channel = find_channel(state, source), find_channel(state, successor)
+    before, channel = state.channel_from(source), state.channel_from(successor)
     if channel is not None and channel.replicating:
         return work.done(f"it already replicated from {successor}")
     keeps_applier = _can_keep_applier(work, state, source, successor)
@@ -136,7 +130,7 @@ def _change_source(work: Work[RepointCommand], state: Instance) -> StepResult:
             case (StopReplica() as stop, ChangeSource(needs_position=True) as change, StartReplica() as start):
                 _repoint_from_promotion_position(work, stop, change.with_current_heartbeat(state), start)
             case (StopReplica(), ChangeSource() as change, StartReplica() as start) if keeps_applier:
-                freeze = sequences.stop_receiving(state, source) if receives(state, source) else ()
+                freeze = sequences.stop_receiving(state, source) if state.may_receive_from(source) else ()
                 sent = *freeze, change.for_io_thread_only(), start
                 interpret(work, sent, state)
                 settings = (operation for operation in work.command.step.operations if operation not in planned)
@@ -169,7 +163,7 @@ def _repoint_stopped(work: AnyWork, planned: Operations, replica: Instance, sour
     receives_again = Threads.IO in find_started_threads(planned)
 
     def is_in_place(channel: ReplicationChannel) -> bool:
-        return channel.io_state is ThreadState.ON or not receives_again
+        return channel.is_receiving or not receives_again
 
     def start(work: AnyWork, _: Operations) -> None:
         work.send_all(work.command.step.get_operations(StartReplica))
@@ -201,14 +195,14 @@ def _can_keep_applier(work: AnyWork, replica: Instance, source: InstanceKey, new
     start a parallel applier, in which the IO thread does not complete its login. MariaDB changes a source only while
     both threads are stopped.
     """
-    channel = find_channel(replica, source)
+    channel = replica.channel_from(source)
     if channel is None or not channel.gtid_positioning or not work.session.dialect.names_transactions:
         return False
     backlog = get_unapplied(replica, source)
-    if backlog is None or channel.sql_state is not ThreadState.ON or work.session.has_half_transaction():
+    if backlog is None or not channel.is_applying or work.session.has_half_transaction():
         return False
     if not backlog:
-        return channel.io_state is ThreadState.OFF
+        return channel.is_receiver_stopped
     if channel.sql_delay:  # A stop interrupts the delay.
         return False
     present = _read_other(work, new_source)
@@ -231,7 +225,7 @@ def _do_commits_wait(work: Work[RepointCommand]) -> bool:
     if not acknowledges and not any(switch.replica for switch in work.command.step.get_operations(SetSemiSync)):
         return False
     semi_sync = _semi_sync_of(work, work.command.step.source or work.command.successor)
-    return semi_sync.lacks_replicas and bool(semi_sync.source_status)
+    return semi_sync.blocks_commits
 
 
 def _delays_semi_sync(work: Work[RepointCommand]) -> bool:
@@ -243,7 +237,7 @@ def _delays_semi_sync(work: Work[RepointCommand]) -> bool:
         return False
     replica, source = work.read(), work.command.source
     has_work = (
-        is_applying(replica) and has_applied_relay_log(replica, source) is False and not get_configured_delay(replica)
+        replica.has_running_applier and has_applied_relay_log(replica, source) is False and not replica.configured_delay
     )
     return has_work and _semi_sync_of(work, work.command.successor).source_enabled is False
 
@@ -295,12 +289,12 @@ def _apply_relay_log(work: Work[RepointCommand], state: Instance, new_source: In
     def can_fetch_again(replica: Instance) -> bool:
         backlog, advances = get_unapplied(replica, source), replica.executed_gtid_set != state.executed_gtid_set
         is_long = backlog is not None and backlog.count() >= MIN_LONG_BACKLOG
-        return advances and is_long and sender is not None and bool(sender.log_replica_updates)
+        return advances and is_long and sender is not None and sender.logs_what_it_replicates
 
-    if not receives(state, source) and not has_applied_relay_log(state, source):
+    if not state.may_receive_from(source) and not has_applied_relay_log(state, source):
         after = when_applied(work, source, can_fetch_again)
         has_stalled = after.executed_gtid_set == state.executed_gtid_set and not has_applied_relay_log(after, source)
-        if has_stalled and not get_configured_delay(state) and _do_commits_wait(work):
+        if has_stalled and not state.configured_delay and _do_commits_wait(work):
             _end_blockers(work)
 
 
@@ -329,7 +323,9 @@ def _repoint_from_promotion_position(
             "no common position of its binary log and that of the new primary is known", (stop, change, start)
         )
     others = change.at(position.successor), start
-    await_position(work, lambda replica: not receives(replica, source) or has_reached(replica, source, position.failed))
+    await_position(
+        work, lambda replica: not replica.may_receive_from(source) or has_reached(replica, source, position.failed)
+    )
     work.send_all(sequences.stop_receiving(work.instance, source), (stop, *others))
     await_position(work, lambda replica: has_applied_relay_log(replica, source) is True)
     work.send_all((stop,), others)
@@ -374,7 +370,7 @@ def _errant_gtids(work: Work[RepointCommand]) -> str:
     if not isinstance(extra, Has):
         return ""
     # A co-primary has kept receiving, so it may have applied commits that still wait on the new primary.
-    is_receiving = receives(state, present.key)
+    is_receiving = state.may_receive_from(present.key)
     return str(without_writer(extra.transactions, present) if is_receiving else extra.transactions)
 
 
@@ -385,7 +381,7 @@ def _place(work: Work[RepointCommand]) -> None:
     """
     position, successor = work.command.recovery.promotion_position, work.command.successor
     state = work.session.read_settings(work.read())
-    channel = find_channel(state, successor)
+    channel = state.channel_from(successor)
     begins = channel.read_position if channel is not None else None
     if position is None or channel is None or begins is None or begins.file != sequences.NOT_YET_KNOWN.file:
         return
@@ -404,7 +400,8 @@ def _place(work: Work[RepointCommand]) -> None:
 def _follow_and_unblock(work: Work[RepointCommand]) -> StepResult:
     """Start replication from the new primary on the old one, with its configured channel."""
     successor, start = work.command.successor, work.command.step.get_operations(StartReplica)
-    channel = find_channel(state := work.read(), successor)
+    state = work.read()
+    channel = state.channel_from(successor)
     if channel is None:
         keep_read_lock(work)
         return work.failed(f"its channel from {successor} no longer exists", start)

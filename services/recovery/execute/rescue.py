@@ -20,7 +20,7 @@ from services.recovery.execute.work import AnyWork, StepFailed, Work, end_applic
 from services.shared.mysql.gtid import GtidSet, abbreviated
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.runtime.clock import monotonic_s
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.value import altered
 
 _WAIT_SLICE: Final = timedelta(milliseconds=100)
@@ -39,7 +39,7 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
     *preparations, start = command.step.operations
     assert isinstance(start, StartRescue)
     channel = work.session.rescue_channel()  # It runs if this step is repeated after its start.
-    if channel is None or channel.io_state is channel.sql_state is ThreadState.OFF:
+    if channel is None or channel.is_stopped:
         release_read_lock(work)
         work.send_all(preparations)
         state = work.read()
@@ -75,7 +75,7 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
 
 def _has_lost_agent(channel: ReplicationChannel | None, start: StartRescue) -> bool:
     """Return whether the only problem of a channel is a broken connection, as after a login that took too long."""
-    if channel is None or channel.sql_errno or channel.sql_state is ThreadState.OFF:
+    if channel is None or channel.sql_errno or channel.is_applier_stopped:
         return False
     verifies_agent = start.settings.tls_profile is not None
     return channel.io_errno in _CONNECTION_BROKEN or (channel.io_errno == _TLS_FAILED and not verifies_agent)
@@ -83,7 +83,7 @@ def _has_lost_agent(channel: ReplicationChannel | None, start: StartRescue) -> b
 
 def _why_stuck(channel: ReplicationChannel | None, left: GtidSet) -> str:
     """Return the error of a channel, unless it only has lost the agent after it had received everything."""
-    if channel is None or channel.sql_errno or channel.sql_state is ThreadState.OFF:
+    if channel is None or channel.sql_errno or channel.is_applier_stopped:
         return thread_errors(channel)
     is_received = not subtract(left, type(left).parse(channel.received_gtid_set))
     return thread_errors(channel) if channel.io_errno and not is_received else ""

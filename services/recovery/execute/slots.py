@@ -96,7 +96,7 @@ class IdleSessions:
         for server in instances:
             has_session = server.key in self._sessions or server.key in self._opening or server.key in in_use
             is_due = self._retry_s.get(server.key, 0.0) <= monotonic_s()
-            if server.reading.last_check_valid and not has_session and is_due:
+            if server.responds and not has_session and is_due:
                 self._opening.add(server.key)
                 self._pool.submit(self._open, server.key, token, bool(server.read_only))
 

@@ -20,7 +20,6 @@ from services.recovery.execute.accounts import Credentials, PasswordMissing
 from services.recovery.execute.session import Session
 from services.recovery.execute.work import AnyWork, StepFailed
 from services.shared.replication.upstreams import channel_option
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 
 
@@ -40,7 +39,7 @@ def remove_upstreams(work: AnyWork, state: Instance) -> Instance:
 
 def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
     present, in_use = ({channel.name for channel in channels} for channels in (state.upstreams, state.channels))
-    applying = {channel.name for channel in state.upstreams if channel.sql_state is ThreadState.ON}
+    applying = {channel.name for channel in state.upstreams if channel.is_applying}
     removable = {*present, *find_spent_channels(state)}
     for index, operation in enumerate(operations):
         remaining, password = operations[index:], None

@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import Threads, find_started_threads
-from services.recovery.core.model.servers.positions import find_channel, get_received, subtract_if_known
+from services.recovery.core.model.servers.positions import get_received, subtract_if_known
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult
@@ -37,8 +37,7 @@ async def verify(
     affected = (*((command.instance,) if command.instance is not None else ()), *command.followers)
     states = await asyncio.gather(*map(read, affected))
     differences = [
-        _what_differs(state, command) if state.reading.last_check_valid else f"{state.key}: {state.reading.error}"
-        for state in states
+        _what_differs(state, command) if state.responds else f"{state.key}: {state.reading.error}" for state in states
     ]
     primary = command.instance
     must_commit = command.recovery.kind not in _ABOUT_ANOTHER_SERVER and not command.writes_closed
@@ -54,7 +53,7 @@ async def verify(
     if former is not None and errant:
         differences.append(f"{former.key} has {errant}, which {states[0].key} lacks")
     number, differing = command.step.number, "; ".join(filter(None, differences))
-    reading = states[0] if primary is not None and states[0].reading.last_check_valid else None
+    reading = states[0] if primary is not None and states[0].responds else None
     if differing:
         return DifferenceResult(
             number,
@@ -75,9 +74,7 @@ async def _await_transfer(
     """Return how long after these readings a transfer has stopped holding up commits; None: not within that time."""
     began_s, waited = monotonic_s(), timedelta()
     while True:
-        replicas = [
-            server for server in readings if server.key in transfer.replicas and server.reading.last_check_valid
-        ]
+        replicas = [server for server in readings if server.key in transfer.replicas and server.responds]
         complete_count = sum(_has_received(replica, transfer.transactions, primary) for replica in replicas)
         if complete_count >= transfer.count or (transfer.timeout is not None and waited >= transfer.timeout):
             return waited
@@ -95,7 +92,7 @@ def _has_received(replica: Instance, transactions: GtidSet, source: InstanceKey)
 
 def _errant(former: Instance, primary: Instance) -> str:
     """Return the errant transactions of an old primary that is read-only; empty if they are not known."""
-    are_read = former.reading.last_check_valid and primary.reading.last_check_valid
+    are_read = former.responds and primary.responds
     return str(extra.transactions) if are_read and isinstance(extra := compare(former, primary), Has) else ""
 
 
@@ -108,7 +105,7 @@ def _what_differs(state: Instance, command: VerifyCommand) -> str:
         if command.writes_closed:
             return "" if is_top else f"{state.key} still has a source"
         return "" if is_top and state.read_only is False else f"{state.key} is not writable as a primary"
-    channel = find_channel(state, source) if source is not None else None
+    channel = state.channel_from(source) if source is not None else None
     repoint = command.recovery.last_step(StepKind.REPOINT, state.key)
     stays_stopped = repoint is not None and find_started_threads(repoint.operations) != Threads.BOTH
     if channel is not None and (channel.replicating or stays_stopped):

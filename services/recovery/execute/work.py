@@ -46,7 +46,6 @@ from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -374,7 +373,7 @@ def keep_read_lock(work: AnyWork) -> bool:
     bound, state = work.limits.fence_statement, work.read()
     if not state.tx_read_only:
         return False
-    if is_applying(state):
+    if state.has_running_applier:
         work.session.send_or_leave(StopReplica(Threads.SQL), work.guard, bound, work.limits.stop)
     if work.session.lock_keeper() is not None:
         end_application_sessions(work)  # Any client may take the name of the keeper's lock.
@@ -389,10 +388,6 @@ def keep_read_lock(work: AnyWork) -> bool:
             if attempt:  # New writes queue behind the request; a commit before it may wait for a replica.
                 end_application_sessions(work)
     return False
-
-
-def is_applying(instance: Instance) -> bool:
-    return any(channel.sql_state is ThreadState.ON for channel in (*instance.channels, *instance.upstreams))
 
 
 def application_sessions(work: AnyWork) -> list[Client]:

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.model.servers.replicate_from import get_configured_delay
+from services.recovery.core.model.operations import dialect_of
 from services.recovery.health.group import report_not_ready
 from services.shared.advice.login import ENCRYPT_PASSWORD, UNLOGGED_IF_WAITING
 from services.shared.mysql.account_hosts import LOCAL_HOSTS, admits_host
@@ -22,7 +22,6 @@ from services.shared.mysql.password_hash import is_password_of
 from services.shared.mysql.privileges import user_condition
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
 
 _ROUNDING_S: Final = 2
 _MAX_HOSTS: Final = 20
@@ -179,7 +178,7 @@ def _list_hosts(server: Instance) -> set[str]:
 def _report_refused_rejoin(name: str, primary: Instance, successor: InstanceKey) -> Condition:
     account = f"{literal(name)}@{literal((primary.address or primary.key).host)}"
     create = f"CREATE USER {account} IDENTIFIED BY 'PASSWORD'"
-    if primary.flavor is Flavor.MARIADB:  # It would write that password to its binary log.
+    if primary.traits.logs_clear_passwords:  # It would write that password to its binary log.
         start = literal(f"CREATE USER {account} IDENTIFIED VIA mysql_native_password USING ")
         create = f"EXECUTE IMMEDIATE CONCAT({start}, QUOTE(PASSWORD('PASSWORD')))"
     grant = f"GRANT REPLICATION SLAVE ON *.* TO {account}"
@@ -204,7 +203,7 @@ def _find_tls_problems(
     for source in sources:
         accounts = [user for user in users.get(source, ()) if user.name == user_name]
         if source != replica.key and accounts and all(user.requires_tls for user in accounts):
-            option = "MASTER_SSL" if replica.flavor is Flavor.MARIADB else "SOURCE_SSL"
+            option = f"{dialect_of(replica).source_word}_SSL"
             yield report_not_ready(
                 "replication-tls-required",
                 f"{source} admits {user_name} only with TLS, "
@@ -218,7 +217,7 @@ def _find_tls_problems(
 def may_become_source(replica: Instance) -> bool:
     """Return whether a replica's accounts matter. Those on a delayed replica are out of date on purpose."""
     is_allowed = replica.promotion_rule is not PromotionRule.MUST_NOT and len(replica.channels) == 1
-    return is_allowed and bool(replica.log_bin) and not get_configured_delay(replica)
+    return is_allowed and replica.has_binary_log and not replica.configured_delay
 
 
 def _has_changed_since_login(user: ReplicationUser) -> bool:

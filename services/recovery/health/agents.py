@@ -12,15 +12,12 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.servers.agents import get_tls_profile_for_agent, why_cannot_fetch
-from services.recovery.core.model.servers.copies import (
-    CopyHosts,
-    why_agents_cannot_copy,
-)
+from services.recovery.core.model.servers.copies import CopyHosts, why_agents_cannot_copy
 from services.recovery.core.procedures.rebuild import may_use_agents, uses_clone_plugin
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.verdict import build_problem
 from services.shared.registry.policy import Policy
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
 
 Reports = Mapping[InstanceKey, AgentReport]
@@ -45,7 +42,7 @@ def find_unwatched_servers(reports: Reports, members: Sequence[Instance]) -> Ite
             evidence = f"the agent of {member.key} rejects requests from primacy's leader node: {report.leader_refusal}"
             advice = f"run `primacy access invite --agent {member.key.host}`, and the printed command on that host"
             yield report_not_ready("agent-refuses-leader", evidence, advice, member.key)
-        elif report and report.problems and not (report.silent or report.running) and member.reading.last_check_valid:
+        elif report and report.problems and not (report.silent or report.running) and member.responds:
             evidence = f"the agent of {member.key} {'; '.join(report.problems)}"
             yield report_not_ready("agent-not-watching", evidence, f"correct that on {member.key.host}", member.key)
 
@@ -145,7 +142,7 @@ def why_no_copy(
     the policy rebuilds automatically, and the clone plugin cannot be used.
     """
     if may_use_agents(primary, policy) and any(report.HasField("copy") for report in reports.values()):
-        running = (member for member in members if member.reading.last_check_valid)
+        running = responding(members)
         return next(filter(None, (why_agents_cannot_copy(member, primary, hosts) for member in running)), "")
     rewinds = policy.rewind and primary.key in reports and reports[primary.key].asks_for_rewinds
     may_be_rebuilt = policy.rebuild_automatically or (policy.rebuild_unacknowledged and not rewinds)

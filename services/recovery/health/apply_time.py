@@ -13,7 +13,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.servers.positions import find_channel, get_executed, get_unapplied, subtract_if_known
+from services.recovery.core.model.servers.positions import get_executed, get_unapplied, subtract_if_known
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -24,8 +24,8 @@ _MIN_WINDOW: Final = timedelta(seconds=2)
 
 def get_applier_lag(replica: Instance, source: InstanceKey) -> timedelta:
     """Return the lag that a replica reports, without its configured delay; zero if it reports none."""
-    channel = find_channel(replica, source)
-    return timedelta() if channel is None or channel.lag is None else max(channel.lag - channel.sql_delay, timedelta())
+    channel = replica.channel_from(source)
+    return (channel.applier_backlog if channel else None) or timedelta()
 
 
 class ApplierSpeed:

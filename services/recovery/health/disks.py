@@ -61,7 +61,9 @@ def find_disk_problems(
         yield report_not_ready(
             "binary-logs-too-large", f"the binary logs of {key} take {sizes}{_describe_kept_logs(usage)}", advice, key
         )
-    elif policy.purges_logs and server.log_bin and not (policy.max_log_size or report.size_bytes or report.silent):
+    elif (
+        policy.purges_logs and server.has_binary_log and not (policy.max_log_size or report.size_bytes or report.silent)
+    ):
         evidence = f"the binary logs of {key} are never purged, because no agent reports the size of its disk"
         advice = by_hand(f"run an agent of this version on {key.host}, or set max-log-size in the policy")
         yield report_not_ready("binary-logs-unwatched", evidence, advice, key)

@@ -81,7 +81,7 @@ class ClusterHistory:
 
     def _measure_write_rate(self, primary: Instance | None) -> float | None:
         """Return the transactions per second since the baseline. A promotion keeps the count, so it needs no reset."""
-        if primary is None or not primary.reading.last_check_valid or primary.allows_anonymous:
+        if primary is None or not primary.responds or primary.allows_anonymous:
             return None
         if primary.flavor is None or (read_time := primary.reading.last_seen_time) is None:
             return None
@@ -99,9 +99,8 @@ class ClusterHistory:
 
 def _get_lag_s(server: Instance) -> float | None:
     """Return the highest lag of a server's channels beyond their configured delay; None if it reports none."""
-    channels = server.channels_in_use if server.reading.last_check_valid else ()
-    lags_s = [(channel.lag - channel.sql_delay).total_seconds() for channel in channels if channel.lag is not None]
-    return max(0.0, *lags_s) if lags_s else None
+    channels = server.channels_in_use if server.responds else ()
+    return max((lag.total_seconds() for channel in channels if (lag := channel.excess_lag) is not None), default=None)
 
 
 def _to_minute(moment: datetime) -> int:

@@ -402,7 +402,7 @@ class HealthMonitor:
         cached = self._dry_runs.get(cluster_id)
         plan = cached.dry_run.plan if cached else None
         successor = self._state.snapshot.at(plan.successor) if plan and plan.successor else None
-        if plan is None or successor is None or not successor.reading.last_check_valid:
+        if plan is None or successor is None or not successor.responds:
             return None
         source = get_failover_source(successor, plan.failed)
         return (successor, source) if get_applier_lag(successor, source) > MIN_NOTABLE_WAIT else None

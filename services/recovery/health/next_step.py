@@ -19,7 +19,6 @@ from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
 from services.shared.group_version import GroupVersion
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Mode
-from services.shared.topology.server import Flavor
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +55,7 @@ def _list_missing_steps(
 ) -> Iterator[Advice]:
     """Yield the missing steps, the most important first."""
     cluster, servers = situation.cluster, situation.servers
-    if situation.primary.flavor is Flavor.MARIADB and situation.policy.has_default_durability:
+    if situation.primary.traits.forgets_read_only and situation.policy.has_default_durability:
         for server in servers:
             if str(server.key) not in health.agents:
                 yield by_hand(

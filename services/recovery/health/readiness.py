@@ -16,11 +16,7 @@ from services.recovery.core.model import advised
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
-from services.recovery.core.model.operations import (
-    EnableEvent,
-    dialect_of,
-    render_sql,
-)
+from services.recovery.core.model.operations import EnableEvent, dialect_of, render_sql
 from services.recovery.core.model.plan import LOST_BECAUSE, Loss, LossState, Plan
 from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.servers.option_files import advise_rolling_restart
@@ -135,7 +131,7 @@ def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: D
         situation = situation.with_readings(renewed)
     situation = level_positions(situation)
     reading, primary = situation.primary.reading, situation.failed
-    now = reading.last_seen_time if reading.last_check_valid and reading.last_seen_time else situation.now
+    now = reading.last_seen_time if situation.primary.responds and reading.last_seen_time else situation.now
     situation = replace(situation, kind=choose_kind_if_dead(situation), now=now, automatic=True)
 
     crash = plan(situation, side_effects)

@@ -14,7 +14,6 @@ from services.recovery.core.procedures.safety.startup_options import get_writabl
 from services.recovery.health.group import report_not_ready
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import Flavor
 
 STARTS_WRITABLE: Final = "starts-writable"
 
@@ -26,7 +25,7 @@ def check_starts(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
     writable, unknown = list[Instance](), list[Instance]()
     for member in sorted(cluster.members, key=lambda member: member.key != primary.key):
         server, record = member.instance, cluster.with_observed_start(member)
-        if server is None or server.flavor is not Flavor.MARIADB or server.downtime or server.reading.has_failed:
+        if server is None or not server.traits.forgets_read_only or server.downtime or server.reading.has_failed:
             continue
         if not will_start_read_only(record, server, cluster.option_files.get(server.key)):
             (writable if has_started_writable(record, server) else unknown).append(server)

@@ -177,7 +177,7 @@ class ClusterFacts:
 
     def find_down_server(self, endpoint: str) -> Instance | None:
         """Return the server at `host:port` if it used to respond, and no longer does."""
-        failed = (server for server in self.cluster.servers if not server.reading.last_check_valid)
+        failed = (server for server in self.cluster.servers if not server.responds)
         down = (server for server in failed if server.reading.failure_kind in _DOWN and server.reading.last_seen_time)
         return next((server for server in down if str(server.key) == endpoint), None)
 

@@ -231,6 +231,10 @@ class Instance(Value, frozen=True):
         """Return whether both are of one flavor, so that their GTIDs and versions can be compared."""
         return self.flavor is other.flavor
 
+    def has_flavor(self, flavor: Flavor) -> bool:
+        """Return whether it is of the flavor of its cluster, so that its GTIDs and its version can be compared."""
+        return self.flavor is flavor
+
     @property
     def address(self) -> InstanceKey | None:
         """The IP endpoint at which a server that is listed by name responds now, IPv4 first; None = there is none."""

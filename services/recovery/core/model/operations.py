@@ -123,7 +123,7 @@ class SetReadOnly(Operation, frozen=True, tag="SetReadOnly"):
 
     def apply(self, instance: Instance) -> Instance:
         # On MariaDB, the result has None instead of False while administrators can write.
-        if instance.flavor is Flavor.MARIADB:
+        if instance.traits.lacks_super_read_only:
             super_read_only: bool | None = (self.read_only and self.administrators) or None
         else:
             super_read_only = self.read_only and self.administrators is not False
@@ -476,7 +476,7 @@ class StartReplica(Operation, frozen=True, tag="StartReplica"):
 
     def discards_relay_log(self, before: Instance) -> bool:
         # With GTID, MariaDB deletes the relay log when a thread starts while both are stopped.
-        return before.flavor is Flavor.MARIADB and any(
+        return before.traits.discards_relay_log and any(
             self.channel in (None, channel.name) and channel.gtid_positioning and not _get_running_threads(channel)
             for channel in before.channels
         )
@@ -543,15 +543,8 @@ def _undo_thread_switch(
 
 def _get_running_threads(channel: ReplicationChannel) -> Threads:
     """Return the threads that are not off. An IO thread that is still connecting counts as running."""
-    states = {Threads.IO: channel.io_state, Threads.SQL: channel.sql_state}
-    return Threads(sum(thread.value for thread, state in states.items() if state is not ThreadState.OFF))
-
-
-def find_channel_by_name(instance: Instance, name: str | None) -> ReplicationChannel | None:
-    """Return the channel with this name. If `name` is None, return the server's only channel."""
-    if name is None:
-        return instance.channels[0] if len(instance.channels) == 1 else None
-    return next((channel for channel in (*instance.channels, *instance.upstreams) if channel.name == name), None)
+    is_stopped = {Threads.IO: channel.is_receiver_stopped, Threads.SQL: channel.is_applier_stopped}
+    return Threads(sum(thread.value for thread in is_stopped if not is_stopped[thread]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -636,7 +629,7 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
     def with_current_heartbeat(self, instance: Instance) -> Self:
         """Return this re-point with the channel's current heartbeat period, which the server would otherwise reset."""
         # An operation with a password defines the whole channel, including its heartbeat period.
-        channel = find_channel_by_name(instance, self.config.name)
+        channel = instance.channel_named(self.config.name)
         if channel is None or channel.heartbeat_period is None or self.config.password is not None:
             return self
         return altered(self, config=replace(self.config, heartbeat_period=channel.heartbeat_period))
@@ -670,7 +663,7 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
     def apply(self, instance: Instance) -> Instance:
         """Return the server with the re-pointed channel, or with a new stopped one. The relay log counts as empty."""
         config, off = self.config, ThreadState.OFF
-        old = find_channel_by_name(instance, config.name)
+        old = instance.channel_named(config.name)
         new = old or ReplicationChannel(config.source, config.name, io_state=off, sql_state=off)
         if config.source != new.endpoint:
             new = altered(new.from_source(config.source), source_uuid="")
@@ -683,7 +676,7 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
 
     def undo(self, before: Instance) -> Operations:
         """Return the re-point to the old source, or the removal of the channel if this operation creates it."""
-        channel = find_channel_by_name(before, self.config.name)
+        channel = before.channel_named(self.config.name)
         if channel is None:
             return (ResetReplica(self.config.name),)
         position: BinlogPosition | PositionOf | None = None if channel.gtid_positioning else LATER
@@ -695,8 +688,8 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
 
     def discards_relay_log(self, before: Instance) -> bool:
         """Return True, unless the position is kept and the applier is running. See `for_io_thread_only`."""
-        channel = find_channel_by_name(before, self.config.name)
-        return not (self.config.keep_position and channel is not None and channel.sql_state is ThreadState.ON)
+        channel = before.channel_named(self.config.name)
+        return not (self.config.keep_position and channel is not None and channel.is_applying)
 
 
 class ChangeSourceByCommitTimes(ChangeSource, frozen=True, tag="ChangeSourceByCommitTimes"):
@@ -784,7 +777,7 @@ class SetDelay(Operation, frozen=True, tag="SetDelay"):
         return _with_channel(instance, self.channel, sql_delay=self.delay)
 
     def undo(self, before: Instance) -> Operations:
-        channel = find_channel_by_name(before, self.channel)
+        channel = before.channel_named(self.channel)
         return () if channel is None else (altered(self, delay=channel.sql_delay),)
 
     def discards_relay_log(self, before: Instance) -> bool:

@@ -22,7 +22,7 @@ from services.recovery.core.model.operations import (
     dialect_of,
 )
 from services.shared.mysql.change_source import LATER, ChannelConfig
-from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -51,7 +51,7 @@ def set_acknowledging(instance: Instance, acknowledges: bool) -> Operations:
     each running IO thread is restarted, except those of upstreams.
     """
     switch = SetSemiSync(False if acknowledges and instance.semi_sync.source_enabled else None, acknowledges)
-    running = (channel for channel in instance.channels if channel.io_state is not ThreadState.OFF)
+    running = (channel for channel in instance.channels if not channel.is_receiver_stopped)
     names = [get_channel_name(instance, channel) for channel in running]
     stops, starts = ([operation(Threads.IO, name) for name in names] for operation in (StopReplica, StartReplica))
     return (switch, *stops, *starts)

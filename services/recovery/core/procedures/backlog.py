@@ -56,7 +56,7 @@ def _restore_flushing(run: Run, key: InstanceKey) -> Procedure[str]:
     """Restore the settings of a relaxed server. Return why its data may not be durable, or "" if it is durable."""
     if (saved_flushing := run.cluster.saved_flushing(key)) is None:
         return ""
-    if not run.server(key).reading.last_check_valid:  # An attempt would prolong the outage by a timeout.
+    if not run.server(key).responds:  # An attempt would prolong the outage by a timeout.
         return "it does not respond"
     restored = yield from execute(restore_flushing_step(run.server(key), saved_flushing))
     if not restored.done:

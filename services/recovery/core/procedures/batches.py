@@ -44,7 +44,6 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.procedures.safety.binary_logs import sum_sizes
 from services.shared.mysql.gtid import GtidSet
 from services.shared.runtime.config.values import size_text
-from services.shared.topology.server import Flavor
 
 _SPACE_FACTOR: Final = 3
 """A replica writes each transaction to its relay log, to its binary log, and to its tables."""
@@ -138,6 +137,6 @@ def _purge(run: Run, measured: DiskResult) -> Procedure[int]:
 def _batch_step(run: Run, batch: Sequence[LogFile], end: GtidSet) -> Step:
     purpose = f"apply its backlog up to the end of {batch[-1].name} ({size_text(sum_sizes(batch))})"
     start, wait = StartReplicaUntilGtids(gtid_set=str(end)), WaitForBatch(str(end), timeout=_BATCH_TIMEOUT)
-    must_switch = run.subject.flavor is Flavor.MARIADB and run.subject.semi_sync.replica_enabled
+    must_switch = run.subject.traits.stalls_before_until and run.subject.semi_sync.replica_enabled
     switch = [_NO_ACKNOWLEDGEMENTS] if must_switch else []
     return change_step(run.subject, purpose, *switch, start, wait, StopReplica(), reversible=False)

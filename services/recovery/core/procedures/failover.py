@@ -44,7 +44,6 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.servers.agents import why_cannot_fetch
 from services.recovery.core.model.servers.positions import (
     ReplicaTransactions,
-    find_channel,
     find_own_transactions,
     get_failover_source,
     get_received,
@@ -53,7 +52,6 @@ from services.recovery.core.model.servers.positions import (
     subtract,
     subtract_if_known,
     try_parse_gtids,
-    uses_file_position,
 )
 from services.recovery.core.model.servers.replicate_from import would_be_refused
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
@@ -94,7 +92,7 @@ from services.recovery.core.procedures.safety.no_avoidable_loss import find_aban
 from services.recovery.core.procedures.safety.single_writer import find_possible_writers
 from services.shared.mysql.extra_transactions import Has
 from services.shared.registry.policy import LossRule
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -203,9 +201,7 @@ def _fence_and_freeze(run: Run, failures: Failures) -> Procedure[None]:
     replicas = [replica for replica in situation.candidates if replica.key not in frozen_keys]
     steps: list[Step | Command] = [*freeze_steps(replicas, primary.key)]
     # A later round fences only a primary that responds, and that SQL has not fenced yet.
-    if is_first_round or (
-        primary.reading.last_check_valid and (situation.is_fenced_from_outside or not situation.is_fenced)
-    ):
+    if is_first_round or (primary.responds and (situation.is_fenced_from_outside or not situation.is_fenced)):
         hold = FENCERS_HOLD if run.policy.fence_required or run.has_agent else None
         # Kill a hanging primary only if a replica can replace it. Otherwise it may still recover.
         kills = run.has_agent and not situation.primary_has_ended and bool(_plan_ignoring_loss(run, failures).successor)
@@ -270,7 +266,7 @@ def _rescue_from_agent(run: Run, failures: Failures) -> Procedure[None]:
             )
         )
         yield from _end_rescues(run, failures)
-        if run.server(replica.key).reading.last_check_valid:
+        if run.server(replica.key).responds:
             return
 
 
@@ -327,7 +323,7 @@ def _require_no_needless_loss(run: Run, plan: Plan, failures: Failures) -> None:
     """
     fences = run.situation().steps_on(run.old_primary, StepKind.FENCE)
     # A fence has an undo only if it found the primary writable, and was sent.
-    can_continue = any(fence.undo for fence in fences) and run.old_primary.reading.last_check_valid
+    can_continue = any(fence.undo for fence in fences) and run.old_primary.responds
     if (
         can_continue
         and not run.old_primary.stalled
@@ -412,15 +408,15 @@ def _must_apply_before_fetch(run: Run, donor: Instance) -> bool:
     """
     successor = run.successor
     source = run.recovery.get_old_source(successor.key)
-    channel = find_channel(successor, source)
-    is_applying = channel is not None and channel.sql_state is ThreadState.ON and not channel.sql_delay
+    channel = successor.channel_from(source)
+    is_applying = channel is not None and channel.is_applying and not channel.sql_delay
     is_busy = is_applying and has_applied_relay_log(successor, source) is False
     return is_busy or bool(find_only_in_relay_log(successor, source, donor) or run.cluster.drift_of(donor))
 
 
 def _note_failed_apply(run: Run, failures: Failures, replica: InstanceKey, apply_result: StepResult) -> None:
     """Note that a replica did not apply its relay log: it is stuck if it still responds, and excluded otherwise."""
-    reasons = failures.stuck if run.server(replica).reading.last_check_valid else failures.excluded
+    reasons = failures.stuck if run.server(replica).responds else failures.excluded
     reasons[replica] = f"it did not apply its relay log: {apply_result.error}"
 
 
@@ -543,7 +539,7 @@ def plan_adoption(situation: Situation) -> Plan | None:
 
 def _why_not_adopted(situation: Situation, writer: Instance) -> str:
     """Return why a replica that was promoted by hand cannot stay the primary, or "" if it can."""
-    if any(uses_file_position(replica, situation.failed) for replica in situation.direct_replicas):
+    if any(replica.uses_file_position(situation.failed) for replica in situation.direct_replicas):
         return f"replicas use file positions, and the position at which {writer.key} was promoted is not known"
     if missing_by_holder := find_abandoned(situation, writer):
         holder = min(missing_by_holder)
@@ -686,7 +682,7 @@ def _hint_at_descendants(situation: Situation) -> str:
     if situation.is_forced or situation.kind is not RecoveryKind.DEAD_PRIMARY:
         return ""
     descendants = find_descendants(situation.snapshot, find_dead_intermediates(situation.snapshot, situation.failed))
-    names = ", ".join(str(descendant.key) for descendant in descendants if descendant.reading.last_check_valid)
+    names = ", ".join(str(descendant.key) for descendant in descendants if descendant.responds)
     if not names:
         return ""
     return (
@@ -781,7 +777,7 @@ def why_not_sole_primary(situation: Situation, besides: InstanceKey | None = Non
 
 
 def _is_down_or_detached(instance: Instance) -> bool:
-    return not instance.reading.last_check_valid or (instance.read_only is True and not instance.channels_in_use)
+    return not instance.responds or (instance.read_only is True and not instance.channels_in_use)
 
 
 def _is_co_primary(instance: Instance, situation: Situation) -> bool:

@@ -9,12 +9,7 @@ from services.recovery.core.model.operations import SetReadOnly, dialect_of
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, make_step
 from services.recovery.core.model.steps.catalogue import as_command
 from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
-from services.recovery.core.model.steps.fence import (
-    FenceResult,
-    fence_step,
-    is_held_up_by_own_commits,
-    may_have_waiting_commits,
-)
+from services.recovery.core.model.steps.fence import FenceResult, fence_step, is_held_up_by_own_commits
 from services.recovery.core.model.steps.verify import verify_step
 from services.recovery.core.procedures.rewind import check_rewound_rows, kill_for_rewind
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
@@ -54,7 +49,7 @@ def fence_subject(run: Run) -> Procedure[FenceResult]:
     has_tried = run.recovery.last_step(StepKind.MAKE_READ_ONLY) is not None
     would_hang = has_tried and is_held_up_by_own_commits(server)
     # Nothing repeats a requested rebuild. Its server may be read-only already, but the read lock waits for commits too.
-    would_hang |= run.recovery.kind is RecoveryKind.REBUILD and may_have_waiting_commits(server)
+    would_hang |= run.recovery.kind is RecoveryKind.REBUILD and server.may_have_waiting_commits
     fence_result = yield from execute(fence_step(server, commits_wait=would_hang))
     if not isinstance(fence_result, FenceResult) or not fence_result.done:
         raise Abort(f"it was not made read-only: {fence_result.error or fence_result.outcome}")

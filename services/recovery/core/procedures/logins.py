@@ -19,18 +19,13 @@ from dataclasses import replace
 
 from services.recovery.core.model.operations import ReleaseCommits, dialect_of
 from services.recovery.core.model.recovery import PREEMPTED_BY
-from services.recovery.core.model.servers.positions import find_channel
-from services.recovery.core.model.servers.replicate_from import (
-    get_configured_delay,
-    has_filters,
-    why_not_replicate_from,
-)
+from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.configure import get_semi_sync_wait
 from services.recovery.core.model.steps.log_in import is_move, is_visit, move_step, trial_login_step, visit_step
 from services.recovery.core.procedures.promotion import list_direct_followers, will_acknowledge
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.safety.durability import is_acknowledging, plan_semi_sync_before_writes
+from services.recovery.core.procedures.safety.durability import plan_semi_sync_before_writes
 from services.shared.topology.instance import Instance
 
 
@@ -108,10 +103,10 @@ def _plan_logins(run: Run) -> Iterator[Step]:
     spare_count = _count_spare_acknowledgers(run)
     # Replicas that will acknowledge on the target come first, because only a limited number may leave.
     for replica in sorted(siblings, key=lambda replica: not will_acknowledge(run, replica.key)):
-        is_needed = is_acknowledging(replica) and spare_count is not None and spare_count <= 0
-        misses_changes = why_not_replicate_from(replica, target, run.policy) or has_filters(target) is not False
+        is_needed = replica.is_acknowledging and spare_count is not None and spare_count <= 0
+        misses_changes = why_not_replicate_from(replica, target, run.policy) or target.has_filters is not False
         if not (is_needed or misses_changes or replica.downtime):
-            if spare_count and is_acknowledging(replica):
+            if spare_count and replica.is_acknowledging:
                 spare_count -= 1
             tried_servers.append(replica)
             yield move_step(replica, primary.key, target.key, acknowledges=will_acknowledge(run, replica.key))
@@ -126,16 +121,16 @@ def _plan_logins(run: Run) -> Iterator[Step]:
 
 def _can_change_source(replica: Instance, primary: Instance) -> bool:
     """Return whether a replica can change its source at any moment. On MariaDB, that deletes the relay log."""
-    channel = find_channel(replica, primary.key)
+    channel = replica.channel_from(primary.key)
     if channel is None or channel.runs_until or not (channel.gtid_positioning and channel.replicating):
         return False
-    return not (dialect_of(replica).mariadb and get_configured_delay(replica))
+    return not (dialect_of(replica).mariadb and replica.configured_delay)
 
 
 def _count_spare_acknowledgers(run: Run) -> int | None:
     """Return how many acknowledging replicas the old primary can do without, or None if it does not wait for any."""
     wait, acknowledger_count = (
         get_semi_sync_wait(run.old_primary),
-        sum(map(is_acknowledging, run.situation().direct_replicas)),
+        sum(replica.is_acknowledging for replica in run.situation().direct_replicas),
     )
     return None if wait is None else acknowledger_count - wait.wait_for_replica_count

@@ -21,7 +21,6 @@ from services.recovery.core.model.steps.configure import is_enlistment
 from services.recovery.core.procedures.logins import has_moved
 from services.recovery.core.procedures.promotion import get_promotion_wait_count, list_own_replicas, will_acknowledge
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.procedures.safety.durability import is_acknowledging
 from services.shared.mysql.commit_waits import MIN_WAIT_S
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import STALE_AFTER
@@ -171,7 +170,7 @@ def _find_first_commit_time(run: Run) -> datetime | None:
     connect_times = sorted(end_time for key, end_time in end_times.items() if key and will_acknowledge(run, key))
     enlist_times = {step.instance: step.end_time for step in recovery.steps if is_enlistment(step)}
     own_replica_times = (
-        enlist_times.get(replica.key) or publish_time for replica in list_own_replicas(run) if is_acknowledging(replica)
+        enlist_times.get(replica.key) or publish_time for replica in list_own_replicas(run) if replica.is_acknowledging
     )
     connect_times = sorted((*connect_times, *own_replica_times))
     if len(connect_times) < wait_count:

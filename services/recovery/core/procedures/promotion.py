@@ -42,7 +42,6 @@ from services.recovery.core.model.servers.positions import (
     get_received,
     get_received_position,
     subtract_if_known,
-    uses_file_position,
 )
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.apply import ApplyCommand, apply_step
@@ -85,7 +84,6 @@ from services.recovery.core.procedures.safety.degradation import may_degrade
 from services.recovery.core.procedures.safety.durability import (
     choose_semi_sync,
     get_enforced_durability,
-    is_acknowledging,
     plan_semi_sync_before_writes,
     should_acknowledge,
 )
@@ -320,7 +318,7 @@ def _roll_back(run: Run) -> Procedure[str]:
     """
     recovery = run.recovery
     candidates = map(run.server, sorted(recovery.maybe_promoted))
-    keys_in_doubt = [server.key for server in candidates if not (server.reading.last_check_valid and server.read_only)]
+    keys_in_doubt = [server.key for server in candidates if not server.is_read_only]
     restores = (
         _add_wait_to_restore(run, without_enabling_writes(step, run.cluster)) for step in restore_steps(recovery.steps)
     )
@@ -347,7 +345,7 @@ def _roll_back(run: Run) -> Procedure[str]:
         step.instance == recovery.failed and step.get_operations(ResetReplica) and not result.done
         for step, result in zip((*first_steps, *other_steps), results, strict=True)
     )
-    if was_stopped and not (keys_in_doubt or is_demoted) and run.old_primary.reading.last_check_valid:
+    if was_stopped and not (keys_in_doubt or is_demoted) and run.old_primary.responds:
         upstream_restores = upstream_steps(replace(run.old_primary, upstreams=()), run.cluster, is_primary=True)
         other_steps += upstream_restores
         results += yield Together(upstream_restores)
@@ -396,7 +394,7 @@ def list_awaited_repoints(run: Run, promote: Step) -> list[Step]:
     """
     enables_wait = any(wait.source for wait in promote.get_operations(SetSemiSync))
     followers = list_direct_followers(run) if enables_wait else []
-    if any(uses_file_position(server, run.recovery.failed) for server in (run.successor, *run.servers(followers))):
+    if any(server.uses_file_position(run.recovery.failed) for server in (run.successor, *run.servers(followers))):
         return []
     return [
         _repoint_follower_step(run, key)
@@ -632,7 +630,7 @@ def _repoint_follower_step(run: Run, key: InstanceKey) -> Step:
 def _needs_commit_time_match(run: Run, replica: Instance) -> bool:
     """Return whether a replica without GTID cannot reach the position of the promotion, and commit times can help."""
     position, failed = run.recovery.promotion_position, run.recovery.failed
-    if position is None or run.recovery.kind is RecoveryKind.SWITCHOVER or not uses_file_position(replica, failed):
+    if position is None or run.recovery.kind is RecoveryKind.SWITCHOVER or not replica.uses_file_position(failed):
         return False
     # `LATER` stands for a position that was not read, as in a dry run.
     promotion_position = get_received_position(run.successor, failed) if position.failed == LATER else position.failed
@@ -744,7 +742,7 @@ def _plan_remaining_steps(run: Run, promote_result: StepResult | None) -> Iterat
 def _detach_lost_steps(lost_replicas: Iterable[Instance], failed: InstanceKey, policy: Policy) -> Iterator[Step]:
     """Yield the steps that detach lost replicas, so that they cannot reconnect to a returning former primary."""
     for replica in sorted(lost_replicas, key=lambda replica: replica.key):
-        if policy.detach_lost_replicas and replica.reading.last_check_valid and failed in replica.sources:
+        if policy.detach_lost_replicas and replica.responds and failed in replica.sources:
             yield detach_step(replica, failed)
 
 
@@ -772,10 +770,10 @@ def list_own_replicas(run: Run) -> list[Instance]:
     recovery = run.recovery
     planned_keys = {recovery.failed, *(candidate.instance for candidate in recovery.candidates)}
     replicas = run.situation().snapshot.direct_replicas(run.successor.key)
-    return [replica for replica in replicas if replica.key not in planned_keys and replica.reading.last_check_valid]
+    return [replica for replica in replicas if replica.key not in planned_keys and replica.responds]
 
 
 def _count_acknowledgers(run: Run) -> int:
     """Return how many replicas will acknowledge the commits of the new primary."""
     repointed_count = sum(will_acknowledge(run, key) for key in list_direct_followers(run))
-    return repointed_count + sum(map(is_acknowledging, list_own_replicas(run)))
+    return repointed_count + sum(replica.is_acknowledging for replica in list_own_replicas(run))

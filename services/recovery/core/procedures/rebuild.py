@@ -24,20 +24,11 @@ from services.recovery.core.model.cluster.situation import Situation, instance_o
 from services.recovery.core.model.operations import InstallPlugin, dialect_of
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.recovery import PREEMPTED_BY
-from services.recovery.core.model.servers.copies import (
-    BY_AGENTS,
-    why_agents_cannot_copy,
-)
+from services.recovery.core.model.servers.copies import BY_AGENTS, why_agents_cannot_copy
 from services.recovery.core.model.servers.inventory import Inventory, why_not_cloned
-from services.recovery.core.model.servers.replicate_from import get_configured_delay, has_filters
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.configure import degrade_step
-from services.recovery.core.model.steps.rebuild import (
-    CompareCommand,
-    ExportCommand,
-    InventoryResult,
-    clone_operations,
-)
+from services.recovery.core.model.steps.rebuild import CompareCommand, ExportCommand, InventoryResult, clone_operations
 from services.recovery.core.model.steps.suspend import suspend_step
 from services.recovery.core.model.steps.verify import verify_step
 from services.recovery.core.procedures.discarded_gtids import record_log_readers
@@ -63,7 +54,6 @@ from services.shared.mysql.extra_transactions import (
 )
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import Durability, Policy
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -271,8 +261,8 @@ def _was_primary(server: Instance, cluster: Cluster) -> bool:
 
 def get_rebuild_sort_key(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[bool, bool]:
     """Return a key that sorts replicas before their source. Otherwise they would follow its copy with old data."""
-    is_followed = any(replica.reading.last_check_valid for replica in snapshot.direct_replicas(key))
-    return not instance_of(snapshot, key).reading.last_check_valid, is_followed
+    is_followed = any(replica.responds for replica in snapshot.direct_replicas(key))
+    return not instance_of(snapshot, key).responds, is_followed
 
 
 def uses_clone_plugin(dialect: Dialect, policy: Policy) -> bool:
@@ -304,7 +294,7 @@ def why_no_agent_copy(server: Instance, primary: Instance, situation: Situation)
 def _why_server_is_needed(server: Instance, primary: Instance, situation: Situation) -> RefusedPlan | None:
     """Return why a cluster cannot do without a server and its data."""
     replicas = situation.snapshot.direct_replicas(server.key)
-    is_followed = any(replica.reading.last_check_valid and replica.replicating for replica in replicas)
+    is_followed = any(replica.is_replicating for replica in replicas)
     if server.key in (primary.key, *primary.sources) or (server.leads and is_followed):
         return PlanRefusal.VETO, f"{server.key} is a primary, and a primary is never rebuilt"
     if server.cluster_id != primary.cluster_id and (replicas or set(server.sources) - {primary.key}):
@@ -349,7 +339,7 @@ def _may_suspend_writes(server: Instance, primary: Instance, situation: Situatio
 def _is_required_acknowledger(server: Instance, primary: Instance, situation: Situation) -> bool:
     """Return whether the primary waits for acknowledgements, and would have too few of them without this server."""
     acknowledgers = _list_acknowledgers(primary, situation)
-    is_required = server.key in acknowledgers and len(acknowledgers) <= (primary.semi_sync.wait_for_replica_count or 1)
+    is_required = server.key in acknowledgers and len(acknowledgers) <= primary.semi_sync.wait_count
     return bool(primary.semi_sync.source_enabled) and is_required
 
 
@@ -358,8 +348,8 @@ def _list_acknowledgers(primary: Instance, situation: Situation) -> list[Instanc
     return [
         replica.key
         for replica in situation.snapshot.direct_replicas(primary.key)
-        if replica.reading.last_check_valid and replica.semi_sync.replica_status
-        if any(channel.source == primary.key and channel.io_state is ThreadState.ON for channel in replica.channels)
+        if replica.responds and replica.semi_sync.replica_status
+        if replica.receives_from(primary.key)
     ]
 
 
@@ -367,7 +357,7 @@ def _are_commits_stuck(primary: Instance, situation: Situation) -> bool:
     """Return whether commits wait long for a missing replica. A clone would delete its recipient's data, and hang."""
     semi_sync = primary.semi_sync
     is_strict = bool(semi_sync.source_status) and (semi_sync.timeout is None or semi_sync.timeout > _SHORT_WAIT)
-    return is_strict and len(_list_acknowledgers(primary, situation)) < (semi_sync.wait_for_replica_count or 1)
+    return is_strict and len(_list_acknowledgers(primary, situation)) < semi_sync.wait_count
 
 
 def _list_donors(server: Instance, primary: Instance, situation: Situation) -> list[Instance]:
@@ -378,10 +368,10 @@ def _list_donors(server: Instance, primary: Instance, situation: Situation) -> l
         replica
         for replica in situation.snapshot.direct_replicas(primary.key)
         if replica.key != server.key and replica.key not in situation.cluster.hands_off
-        if replica.reading.last_check_valid and replica.replicating and len(replica.channels) == 1
-        if has_filters(replica) is False and not situation.cluster.drift_of(replica)
-        if not (replica.errant_gtid_set or get_configured_delay(replica))
-        if replica.downtime is None and replica.log_replica_updates
+        if replica.is_replicating and len(replica.channels) == 1
+        if replica.has_filters is False and not situation.cluster.drift_of(replica)
+        if not (replica.errant_gtid_set or replica.configured_delay)
+        if replica.downtime is None and replica.logs_what_it_replicates
         if not (lost_own(replica, primary) or never_sent(replica, primary))
         if not _lacks_writes_of(server, replica, primary)
     ]

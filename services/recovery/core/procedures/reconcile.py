@@ -52,7 +52,6 @@ from services.recovery.core.procedures.safety.durability import (
     get_enforced_durability,
     has_restarted_or_changed_role,
     imports_asynchronously,
-    is_acknowledging,
     why_unattainable,
 )
 from services.recovery.core.procedures.safety.startup_options import (
@@ -67,7 +66,6 @@ from services.recovery.core.procedures.safety.startup_options import (
 from services.shared.mysql.option_file import option_lines
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, why_not_in_force
 from services.shared.registry.policy import MIN_LENIENT_TIMEOUT, Durability, Policy
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
@@ -151,7 +149,7 @@ def plan_reconcile(situation: Situation) -> Plan:
 def _restore_flushing_steps(situation: Situation) -> Iterator[Step]:
     """Yield the steps that restore flush settings which a failover left relaxed because the server did not respond."""
     for server in situation.servers:
-        if server.reading.last_check_valid and (saved_flushing := situation.cluster.saved_flushing(server.key)):
+        if server.responds and (saved_flushing := situation.cluster.saved_flushing(server.key)):
             yield restore_flushing_step(server, saved_flushing)
 
 
@@ -173,7 +171,7 @@ def _list_goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
     for server in situation.servers:
         is_excluded = server.key in situation.cluster.hands_off or (server.downtime and not server.downtime.is_drain)
         has_role = server.key == primary.key or (server.sources and not server.leads)
-        if server.reading.last_check_valid and has_role and not is_excluded:
+        if server.responds and has_role and not is_excluded:
             goal = choose_semi_sync(situation, primary, server, direct=primary.key in server.sources)
             is_suspended = server.key == primary.key and drain_suspends_stored_wait(situation, primary)
             if goal and (is_enforced or is_suspended or has_restarted_or_changed_role(situation, server)):
@@ -200,9 +198,9 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
     replicas = [(server, goal) for server, goal in goals if server.key != primary.key]
     surplus_keys = {server.key for server, goal in replicas if goal.replica is False and may_acknowledge(server)}
     staying_count = sum(
-        is_acknowledging(replica) for replica in situation.direct_replicas if replica.key not in surplus_keys
+        replica.is_acknowledging for replica in situation.direct_replicas if replica.key not in surplus_keys
     )
-    has_enough = staying_count >= (primary_goal.replica_count or primary.semi_sync.wait_for_replica_count or 1)
+    has_enough = staying_count >= (primary_goal.replica_count or primary.semi_sync.wait_count)
 
     # Commits start to wait only if they can complete, unless strict durability was in force before.
     must_wait = situation.policy.is_strict and situation.cluster.remembered.strict
@@ -312,12 +310,10 @@ def _replica_semi_sync_step(replica: Instance, goal: SetSemiSync) -> Step:
     curable_errors = _QUEUEING_FAILED if len(replica.channels) > 1 and not goal.replica else ()
     can_restart_io = replica.replicating or (
         not dialect_of(replica).mariadb
-        and all(
-            channel.io_state is ThreadState.ON or channel.io_errno in curable_errors for channel in replica.channels
-        )
+        and all(channel.is_receiving or channel.io_errno in curable_errors for channel in replica.channels)
     )
     if goal.replica:
-        needs_restart = semi_sync.replica_enabled and not is_acknowledging(replica)
+        needs_restart = semi_sync.replica_enabled and not replica.is_acknowledging
     else:
         needs_restart = semi_sync.replica_status
     # `is` excludes None, which means that the plugin is missing or was not read.
@@ -347,7 +343,7 @@ def timers_step(replica: Instance, policy: Policy, *, always: bool = False) -> S
         name: value for name, value in current_timers.items() if value and value <= getattr(wanted_timers, name)
     }
     is_done = not always and all(value is None or name in short_timers for name, value in current_timers.items())
-    has_backlog = mariadb and (channel.sql_delay or (channel.lag or timedelta()) > _TIMERS.heartbeat_period)
+    has_backlog = mariadb and (channel.sql_delay or (channel.applier_backlog or timedelta()) > _TIMERS.heartbeat_period)
     if is_done or has_backlog or len(replica.channels) > 1 or not channel.replicating or channel.runs_until:
         return _configure_step(replica, purpose)
     start = StartReplica(Threads.BOTH if mariadb else Threads.IO)

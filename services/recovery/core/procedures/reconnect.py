@@ -10,14 +10,12 @@ from collections.abc import Sequence
 
 from services.recovery.core.model.cluster.situation import Situation, describe_unreachable
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal, PromotionCandidate, Refusal
-from services.recovery.core.model.servers.positions import find_channel
 from services.recovery.core.model.step import STOP_PENDING, RecoveryState, Step, StepKind
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.reconnect import MAX_STOP_ATTEMPTS, reconnect_step
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -57,11 +55,11 @@ def plan_reconnect(situation: Situation) -> Plan:
 
 
 def _why_left_out(replica: Instance, situation: Situation) -> tuple[Refusal, str] | None:
-    channel = find_channel(replica, situation.failed)
+    channel = replica.channel_from(situation.failed)
     if silence_reason := describe_unreachable(replica):
         return Refusal.UNREACHABLE, f"it {silence_reason}"
     # A former leader may have been lost between the stop and the start.
-    if channel is None or not (channel.io_state is ThreadState.ON or situation.steps_on(replica, StepKind.RECONNECT)):
+    if channel is None or not (channel.is_receiving or situation.steps_on(replica, StepKind.RECONNECT)):
         return Refusal.NOT_REPLICATING, "its IO thread is not connected"
     if risk := why_not_reconnect(replica, situation.failed):
         return Refusal.NOT_REPLICATING, risk

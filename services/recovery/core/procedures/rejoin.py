@@ -46,7 +46,6 @@ from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import started_after
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 
 def rejoin_server(run: Run) -> Procedure[None]:
@@ -130,7 +129,7 @@ def plan_rejoin(situation: Situation) -> Plan:
 def _is_last_awaited_replica(server: Instance, primary_situation: Situation) -> bool:
     """Return whether commits wait only for a server that may have received them already, through another source."""
     primary, semi_sync = primary_situation.primary, primary_situation.primary.semi_sync
-    is_enough = primary.writable and (semi_sync.clients or 0) + 1 == (semi_sync.wait_for_replica_count or 1)
+    is_enough = primary.writable and (semi_sync.clients or 0) + 1 == semi_sync.wait_count
     is_indirect = (
         primary.key in list_sources_above(primary_situation.snapshot, server.key) and primary.key not in server.sources
     )
@@ -160,7 +159,7 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
         )
     if server.group is not None:
         return PlanRefusal.NOT_SUPPORTED, f"{server.key} is a member of a group, which provides its data"
-    lacks_gtids = server.flavor is not primary.flavor or server.allows_anonymous or primary.allows_anonymous
+    lacks_gtids = not server.has_flavor_of(primary) or server.allows_anonymous or primary.allows_anonymous
     if lacks_gtids and (match_refusal := why_cannot_match(server, primary, situation.cluster.group_version)):
         reason = f"{server.key} and {primary.key} have no comparable GTIDs, and {match_refusal}: attach it by hand"
         return PlanRefusal.NOT_SUPPORTED, reason
@@ -233,7 +232,7 @@ def _may_follow_ahead_of_import(server: Instance, primary_situation: Situation) 
     That is needed if the primary's import waits for a replica. A MySQL source skips the transactions that a replica
     already has. MariaDB needs `_import_steps` first.
     """
-    if primary_situation.primary.flavor is Flavor.MYSQL:
+    if primary_situation.primary.traits.serves_replica_ahead:
         return _import_waits_for_replica(primary_situation.primary)
     return bool(_import_steps(server, primary_situation))
 
@@ -249,7 +248,7 @@ def _import_steps(server: Instance, primary_situation: Situation) -> list[Step]:
     Semi-sync is suspended only if primacy enforces it, because only then does every reopening restore it.
     """
     primary = primary_situation.primary
-    if not (primary.flavor is Flavor.MARIADB and primary.writable and _import_waits_for_replica(primary)):
+    if not (primary.traits.refuses_replica_ahead and primary.writable and _import_waits_for_replica(primary)):
         return []
     is_ahead = isinstance(compare(server, primary), Has) and not server.upstreams
     is_awaited = any(awaited.key == server.key for awaited in find_awaited_servers(primary_situation))

@@ -45,7 +45,7 @@ from services.recovery.core.procedures.candidates.eligibility import why_banned,
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.repoint import can_match_commit_times, why_orphan_cannot_move
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberRole, GroupMemberState
 
@@ -209,7 +209,7 @@ def plan_intermediate(situation: Situation) -> Plan:
     ancestor = _find_healthy_ancestor(situation)
     siblings = _list_siblings(situation)
     candidates = {sibling.key: _assess_sibling(sibling, situation) for sibling in siblings}
-    reachable_orphans = [replica for replica in _list_orphans(situation) if replica.reading.last_check_valid]
+    reachable_orphans = responding(_list_orphans(situation))
     if not reachable_orphans:
         reason = f"{failed.key} has no {'replica that responds' if situation.replicas else 'replicas'}"
         return refuse_plan(situation, tuple(candidates.values()), PlanRefusal.NO_REPLICAS, reason)
@@ -273,7 +273,7 @@ def _find_healthy_ancestor(situation: Situation) -> Instance | None:
     while server.sources and server.sources[0] not in visited_keys:
         server = instance_of(situation.snapshot, server.sources[0])
         visited_keys.add(server.key)
-        if server.reading.last_check_valid:
+        if server.responds:
             return server
     return None
 
@@ -384,7 +384,7 @@ def plan_group_member(situation: Situation) -> Plan:
     members = _list_other_members(situation)
     candidates_by_key = {member.key: _assess_group_member(member) for member in members}
     candidates = tuple(candidates_by_key.values())
-    reachable_orphans = [replica for replica in situation.replicas if replica.reading.last_check_valid]
+    reachable_orphans = responding(situation.replicas)
     if not reachable_orphans:
         return refuse_plan(situation, candidates, PlanRefusal.NO_REPLICAS, f"{failed.key} has no replica that responds")
     moves = Moves(reachable_orphans)
@@ -437,6 +437,6 @@ def _why_member_is_unfit(member: Instance) -> tuple[Refusal, str] | None:
     assert member.group is not None
     if member.group.state is not GroupMemberState.ONLINE:
         return Refusal.NOT_REPLICATING, f"its state in the group is {member.group.state.value}"
-    if not member.log_bin:
+    if not member.has_binary_log:
         return Refusal.NO_BINLOG, "its binary log is off"
     return None

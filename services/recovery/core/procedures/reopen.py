@@ -28,14 +28,11 @@ from services.recovery.core.procedures.safety.durability import (
     plan_semi_sync_before_writes,
     should_acknowledge,
 )
-from services.recovery.core.procedures.safety.loss_bounds import flushes_each_commit
 from services.recovery.core.procedures.stopped_replica import reconnect_if_due_steps
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.shared.registry.durability import are_commits_waiting, may_acknowledge
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 
 def reopen_primary(run: Run) -> Procedure[None]:
@@ -66,7 +63,7 @@ def _restart_stopped_threads(run: Run) -> Procedure[None]:
 
 def _must_read_start(run: Run) -> bool:
     """Return whether a MariaDB primary may still show that it has started read-only, which the record lacks."""
-    if run.recovery.kind is not RecoveryKind.RESTARTED_PRIMARY or run.subject.flavor is not Flavor.MARIADB:
+    if run.recovery.kind is not RecoveryKind.RESTARTED_PRIMARY or not run.subject.traits.forgets_read_only:
         return False
     record = run.cluster.record_at(run.recovery.failed)
     return run.cluster.records_starts and record is not None and not record.starts_read_only
@@ -128,7 +125,7 @@ def plan_writable(situation: Situation) -> Plan:
     partner_uuid = situation.cluster.partner
     partners = (source.key for source in sources if partner_uuid and source.server_uuid == partner_uuid)
     partner = next(partners, None) if is_after_restart or is_rollback_pending else None
-    is_demoted = is_rollback_pending and all(channel.io_state is ThreadState.OFF for channel in primary.channels)
+    is_demoted = is_rollback_pending and not primary.may_receive
     for source in sources:
         # A source that does not respond may have been promoted by hand. That matters only while this server takes no
         # writes.
@@ -169,7 +166,7 @@ def _plan_semi_sync(situation: Situation) -> tuple[SetSemiSync, ...]:
         should_acknowledge(situation, primary, replica)
         for replica in situation.direct_replicas
         if not describe_unreachable(replica)
-        if any(channel.io_state is not ThreadState.OFF for channel in replica.channels)
+        if replica.may_receive
     )
     return (Degrade(),) if operations and _may_degrade(situation) and not has_replica else operations
 
@@ -199,7 +196,7 @@ def _remove_channels_steps(primary: Instance) -> list[Step]:
     the waiting commits of clients, so a writable server is fenced first.
     """
     removal, semi_sync = sequences.remove_channels(primary), primary.semi_sync
-    needs_fence = not primary.read_only and semi_sync.lacks_replicas and semi_sync.source_status is not False
+    needs_fence = not primary.read_only and semi_sync.may_block_commits
     if semi_sync.source_enabled and (primary.read_only or needs_fence):
         removal = SetSemiSync(source=False), *removal, SetSemiSync(source=True)
     return [*([fence_step(primary)] if needs_fence else []), make_step(primary, StepKind.DETACH, removal)]
@@ -207,7 +204,7 @@ def _remove_channels_steps(primary: Instance) -> list[Step]:
 
 def _assess_restart_loss(primary: Instance) -> Loss:
     """Return what the restart may have lost. Without a flush at each commit, the last transactions may be gone."""
-    if flushes_each_commit(primary):
+    if primary.flushes_each_commit:
         return Loss(
             LossState.PROVEN_NONE, "", "it flushes each commit, and no other server has transactions that it lacks"
         )
@@ -219,7 +216,7 @@ def _why_reopening_may_lose(situation: Situation) -> str:
     cluster = situation.cluster
     if cluster.primary is not None and cluster.primary.state is State.LOST_DATA:
         return f"{situation.failed} has lost transactions in a restart"
-    if flushes_each_commit(situation.primary):
+    if situation.primary.flushes_each_commit:
         return ""
     absent_names = ", ".join(str(member.key) for member in cluster.others if member.is_absent and member.record.drift)
     return (

@@ -47,7 +47,6 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.servers.commit_times import why_cannot_match
 from services.recovery.core.model.servers.positions import (
     classify_transactions,
-    find_channel,
     find_gtids_from_other_sources,
     get_executed,
     get_purged,
@@ -71,7 +70,7 @@ from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor, GroupMemberRole
+from services.shared.topology.server import GroupMemberRole
 from services.shared.topology.snapshot import TopologySnapshot
 
 
@@ -84,7 +83,7 @@ def plan_move_by_gtid(
     caught up with it.
     """
     repoint = _move_step(replica, channel, target.key, kept_stopped=kept_stopped)
-    if replica.flavor is not Flavor.MARIADB:
+    if not replica.traits.refuses_replica_ahead:
         return (repoint,)
     wait = change_step(target, f"catch up with {replica.key}", WaitForTransactions(replica.key))
     return stop_step(replica, channel), wait, repoint
@@ -216,7 +215,7 @@ def why_orphan_cannot_move(situation: Situation, orphan: Instance, target: Insta
 
     The replica must have a channel from the failed server.
     """
-    channel = find_channel(orphan, situation.failed)
+    channel = orphan.channel_from(situation.failed)
     assert channel is not None
     try:
         check_new_source(situation.cluster, orphan, target)
@@ -301,12 +300,12 @@ def _check_positioning(replica: Instance, target: Instance, channel: Replication
             f"{replica.key} uses file and offset, which are not valid on {target.key} without GTID; "
             "switch it to GTID first",
         )
-    if replica.flavor is not target.flavor:
+    if not replica.has_flavor_of(target):
         raise Refused(ChangeRefusal.NO_GTID, f"GTIDs of {replica.key} and {target.key} are of different flavors")
 
 
 def check_gtid_mode(instance: Instance) -> None:
-    if instance.flavor is Flavor.MYSQL and instance.gtid_mode.upper() != "ON":
+    if instance.may_lack_gtid_mode:
         mode = instance.gtid_mode or "not known"
         raise Refused(ChangeRefusal.NO_GTID, f"gtid_mode of {instance.key} is {mode}, not ON")
 
@@ -340,7 +339,7 @@ def check_gtid_sets(
     """
     replica_gtids = get_received(replica, source) if is_orphan and source is not None else get_executed(replica)
     # MariaDB refuses a replica that is ahead of it, and only a requested move waits for the new source.
-    may_lag = not is_orphan or target.flavor is Flavor.MYSQL
+    may_lag = not is_orphan or target.traits.serves_replica_ahead
     purged_gtids, target_gtids = get_purged(target), _predict_gtids(snapshot, target, may_lag=may_lag)
     if replica_gtids is None or purged_gtids is None or target_gtids is None:
         unread_key = replica.key if replica_gtids is None else target.key

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from services.recovery.core.model.operations import SetBinlogFormat, StartReplica, StopReplica, Threads
 from services.recovery.core.model.sequences import find_channel_name
-from services.recovery.core.model.servers.replicate_from import rejects_row_events
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.procedures.promotion import list_direct_followers
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
@@ -23,12 +22,9 @@ def accept_row_events(run: Run, donor: Instance) -> Procedure[bool]:
     successor = run.successor
     if donor.binlog_format.upper() == "STATEMENT" or donor.key in successor.sources:
         return True
-    if (
-        rejects_row_events(successor)
-        and not (yield from execute(_set_binlog_format_step(run, successor, "MIXED"))).done
-    ):
+    if successor.rejects_row_events and not (yield from execute(_set_binlog_format_step(run, successor, "MIXED"))).done:
         return False
-    followers = filter(rejects_row_events, run.servers(list_direct_followers(run)))
+    followers = (server for server in run.servers(list_direct_followers(run)) if server.rejects_row_events)
     if steps := [_set_binlog_format_step(run, follower, "MIXED") for follower in followers]:
         yield Together(steps)
     return True

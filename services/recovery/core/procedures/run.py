@@ -22,10 +22,7 @@ from services.recovery.core.model.cluster.situation import Situation, as_absent_
 from services.recovery.core.model.operations import RelaxFlushing, RestoreFlushing
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
-from services.recovery.core.model.servers.copies import (
-    CopyHosts,
-    no_copy_host,
-)
+from services.recovery.core.model.servers.copies import CopyHosts, no_copy_host
 from services.recovery.core.model.servers.positions import with_relay_log_applied
 from services.recovery.core.model.servers.record import SavedFlushing
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
@@ -168,7 +165,7 @@ class Run:
         recovery = self.recovery
         if server.key != recovery.failed or not recovery.kind.begins_with_freeze:
             return False
-        has_other_history = server.reading.last_check_valid and not self.cluster.is_comparable(server)
+        has_other_history = server.responds and not self.cluster.is_comparable(server)
         are_uuids_known = bool(server.server_uuid and recovery.failed_server_uuid)
         is_another = are_uuids_known and server.server_uuid != recovery.failed_server_uuid
         return is_another or (has_other_history and recovery.kind.counts_as_promotion)
@@ -258,7 +255,7 @@ class Run:
             self._made_writable.add(server.key)
         self.readings[server.key], self.read_times[server.key] = server, self.now
         self._merged = None
-        if server.reading.last_check_valid:
+        if server.responds:
             self._ended.discard(server.key)
 
     def note_result(self, step: Step, result: StepResult) -> None:

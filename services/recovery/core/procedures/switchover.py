@@ -21,15 +21,12 @@ from services.recovery.core.model.operations import WaitForClients
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.positions import (
-    find_channel,
     get_executed,
-    get_lag,
     has_applied_relay_log,
     subtract,
     subtract_if_known,
-    uses_file_position,
 )
-from services.recovery.core.model.servers.replicate_from import get_configured_delay, why_not_replicate_from
+from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.steps.applier import ApplierResult
 from services.recovery.core.model.steps.block import (
@@ -46,11 +43,7 @@ from services.recovery.core.model.steps.demote import demote_step
 from services.recovery.core.model.steps.preflight import PreflightResult, preflight_steps
 from services.recovery.core.model.steps.promote import PromoteResult
 from services.recovery.core.procedures.candidates.choice import Choice, choose_candidate, explain_choice
-from services.recovery.core.procedures.candidates.eligibility import (
-    check_loss,
-    check_policy,
-    why_no_source,
-)
+from services.recovery.core.procedures.candidates.eligibility import check_loss, check_policy, why_no_source
 from services.recovery.core.procedures.candidates.outcome import Outcome, ReplicaSet, predict_outcome
 from services.recovery.core.procedures.failover import why_not_sole_primary
 from services.recovery.core.procedures.logins import release_commits_after_visit, try_logins
@@ -153,7 +146,7 @@ def _block_and_promote(run: Run) -> Procedure[StepResult]:
         # 2. Do the slow work while the primary is writable. Its channel is configured now, because the promotion
         # deletes the target's copy of the replication account.
         if not run.is_done(StepKind.DEMOTE) and run.recovery.last_step(StepKind.BLOCK) is None:
-            if find_channel(target, primary.key) is None:  # A power cut may have restored an older channel.
+            if target.channel_from(primary.key) is None:  # A power cut may have restored an older channel.
                 raise Abort(f"nothing was blocked: {target.key} no longer replicates from {primary.key}")
             demotion = () if is_pair else (demote_step(primary, target, run.cluster.servers),)
             keep_up = CatchUpCommand(catch_up, target=primary.executed_gtid_set, keeps_up=True)
@@ -240,7 +233,7 @@ def _await_long_writes(run: Run) -> Procedure[int | None]:
 def _why_positions_differ(run: Run, block_result: BlockResult, catch_up_result: StepResult) -> str:
     """Return why the target is not exactly at the old primary's position, or "" if it is."""
     target, primary = run.successor, run.recovery.failed
-    if isinstance(catch_up_result, ApplierResult) and uses_file_position(target, primary):
+    if isinstance(catch_up_result, ApplierResult) and target.uses_file_position(primary):
         # A position is returned only for a replica that stopped where its source stopped.
         return (
             ""
@@ -308,8 +301,8 @@ def _why_pair_cannot_switch(situation: Situation, partner: Instance) -> RefusedP
             f"the co-primary {partner.key} may take writes too, and must be read-only",
         )
     if (
-        uses_file_position(primary, partner.key)
-        or uses_file_position(partner, primary.key)
+        primary.uses_file_position(partner.key)
+        or partner.uses_file_position(primary.key)
         or not situation.start_replication
     ):
         return PlanRefusal.NOT_SUPPORTED, "co-primaries need GTID positioning for a switchover, and keep replicating"
@@ -320,7 +313,7 @@ def _why_pair_cannot_switch(situation: Situation, partner: Instance) -> RefusedP
 
 def _why_primary_is_unfit(situation: Situation) -> RefusedPlan | None:
     primary = situation.primary
-    if not primary.reading.last_check_valid:
+    if not primary.responds:
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not respond; plan a failover instead"
     if not situation.cluster.is_serving(primary):
         return PlanRefusal.PRIMARY_READ_ONLY, f"{primary.key} is read-only, or its read_only is not known"
@@ -440,14 +433,14 @@ def _are_all_by_position(choice: Choice, target: Instance) -> bool:
     replica_set = choice.replica_set
     return (
         not replica_set.by_gtid
-        and target.flavor is replica_set.flavor
-        and uses_file_position(target, replica_set.failed.key)
+        and target.has_flavor(replica_set.flavor)
+        and target.uses_file_position(replica_set.failed.key)
     )
 
 
 def _why_source_differs(situation: Situation, target: Instance) -> str:
     """Return why the target's source has the primary's endpoint but is a different server, or "" if it is the same."""
-    channel, primary = find_channel(target, situation.failed), situation.primary
+    channel, primary = target.channel_from(situation.failed), situation.primary
     if channel is None or channel.source_uuid in ("", primary.server_uuid) or not primary.server_uuid:
         return ""
     return f"{target.key} replicates from server {channel.source_uuid}, and {primary.key} is {primary.server_uuid}"
@@ -460,9 +453,9 @@ def _why_lagging(situation: Situation, target: Instance, limit: timedelta, limit
 
     The replica must have a channel from the primary. For a delayed replica, only the lag beyond its delay counts.
     """
-    channel = find_channel(target, situation.failed)
+    channel = target.channel_from(situation.failed)
     assert channel is not None
-    lag = get_lag(target, situation.failed)
+    lag = target.lag_behind(situation.failed)
     if lag is None and not has_applied_relay_log(target, situation.failed):
         return (
             PlanRefusal.SUCCESSOR_LAGGING,
@@ -513,7 +506,7 @@ def _why_final_position_unreachable(situation: Situation, choice: Choice, replic
         return ""
     if not replica.replicating:
         return "it does not replicate, and without GTID it must have all changes first"
-    if get_configured_delay(replica):
+    if replica.configured_delay:
         return "it is a delayed replica, and without GTID it must have all changes first"
     # The shorter limit applies, and its name goes into the message.
     limit = min(

@@ -40,7 +40,6 @@ from services.shared.topology.channel import (
     ACCOUNT_ERRORS,
     ReplicationChannel,
     ReplicationFilters,
-    ThreadState,
     Upstream,
     UpstreamState,
 )
@@ -112,7 +111,7 @@ def _stop_acknowledging_operations(primary: Instance, changes: Sequence[Operatio
             opposite.
     """
     channels = primary.upstreams if primary.semi_sync.replica_status else ()
-    names = [channel.name for channel in channels if channel.io_state is ThreadState.ON]
+    names = [channel.name for channel in channels if channel.is_receiving]
     will_import = any(isinstance(change, ConnectUpstream | StartReplica) for change in changes)
     if primary.semi_sync.replica_enabled is None or not (names or will_import):
         return ()
@@ -200,7 +199,7 @@ def _upstream_operations(
             yield StartReplica(channel=name)
     elif channel is not None and upstream.state is not UpstreamState.FOUND:
         yield from (StopReplica(channel=name), ResetReplica(name))
-    elif channel is not None and not is_primary and {channel.io_state, channel.sql_state} != {ThreadState.OFF}:
+    elif channel is not None and not is_primary and not channel.is_stopped:
         yield StopReplica(channel=name)
 
 

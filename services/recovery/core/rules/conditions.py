@@ -13,7 +13,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.cluster.classify import State, find_lost_from_record, find_new_setback
-from services.recovery.core.model.cluster.member import Member, is_receiving
+from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.stops import is_slow_to_reconnect
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
@@ -37,7 +37,6 @@ from services.shared.topology.channel import BINLOG_UNAVAILABLE
 from services.shared.topology.drift import handling_of
 from services.shared.topology.process import ProcessMatch, match_process, started_after
 from services.shared.topology.role import REPLACED, Role
-from services.shared.topology.server import Flavor
 
 _MAX_REBOOT: Final = timedelta(hours=1)
 """How long after a promotion a restarted replica's channel to the old primary is blamed on a power cut.
@@ -145,10 +144,10 @@ def is_promoted(member: Member, inputs: DecisionInput) -> bool:
     if reading is None or not reading.writable:
         return False
     if member.state is not State.SAME_PROCESS:
-        return not (is_receiving(reading) or reading.channels_in_use)
+        return not (reading.is_receiving or reading.channels_in_use)
     # A promotion removes the channel last. Until then it is connected, but to a primary whose writes are blocked.
     is_unfinished = member.role is Role.CLAIMED and inputs.primary.record.owes_writes
-    return is_unfinished or not is_receiving(reading)
+    return is_unfinished or not reading.is_receiving
 
 
 def may_have_branched(member: Member, inputs: DecisionInput) -> bool:
@@ -213,7 +212,7 @@ def may_write_by_design(member: Member, inputs: DecisionInput) -> bool:
         return True
     if member.record.server_uuid != inputs.cluster.partner or primary is None:
         return False
-    return is_receiving(reading, primary.key) and is_receiving(primary, member.key)
+    return reading.receives_from(primary.key) and primary.receives_from(member.key)
 
 
 def is_undeclared_co_primary(member: Member, inputs: DecisionInput) -> bool:
@@ -261,7 +260,7 @@ def has_reverted_channel(member: Member, inputs: DecisionInput) -> bool:
     reading, record = member.reading, inputs.cluster.record
     assert reading is not None
     assert record is not None
-    if reading.flavor is not Flavor.MARIADB or member.record.stop_cause is not None:
+    if not reading.traits.may_revert_channel or member.record.stop_cause is not None:
         return False
     if not reading.channels:
         return True

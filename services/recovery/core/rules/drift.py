@@ -7,12 +7,11 @@ from dataclasses import replace
 
 from services.recovery.core.model.cluster.classify import State
 from services.recovery.core.model.cluster.drift import select_spreading_drift, spread_primary_drift
-from services.recovery.core.model.cluster.member import Member, is_receiving
+from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.skips import with_skip_trace
 from services.recovery.core.model.cluster.stops import has_conflict, has_passed_conflict
 from services.recovery.core.model.servers.positions import get_executed, get_received
 from services.recovery.core.model.servers.record import MemberRecord, StopCause
-from services.recovery.core.model.servers.replicate_from import has_filters
 from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import DecisionInput
 from services.shared.topology.drift import Cause, Drift, Drifts
@@ -80,7 +79,7 @@ def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
         record = replace(record, stop_cause=StopCause.CONFLICT)
     elif has_passed_conflict(record, reading):
         record = record.without_conflict()
-    if Drift(Cause.FILTERED) in drifts and has_filters(reading) is False:
+    if Drift(Cause.FILTERED) in drifts and reading.has_filters is False:
         received_gtids = get_received(reading, reading.sources[0]) if reading.sources else get_executed(reading)
         record = record.without_drift(Cause.FILTERED).with_drift(Drift(Cause.FILTERED, str(received_gtids or "")))
     return record
@@ -110,6 +109,6 @@ def _has_reconnected(replica: Member, source: Member) -> bool:
 
     An IO thread reports a connection to a dead process until its timeout, so the source must list the replica too.
     """
-    if replica.reading is None or source.reading is None or not is_receiving(replica.reading, source.key):
+    if replica.reading is None or source.reading is None or not replica.reading.receives_from(source.key):
         return False
     return any(report.server_id == replica.reading.server_id for report in source.reading.replica_reports)

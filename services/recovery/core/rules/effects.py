@@ -19,7 +19,6 @@ from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row, Wait
 from services.recovery.core.rules.decision.earlier_recoveries import has_pending_io_stop
 from services.recovery.core.rules.decision.evidence import lacks_purged
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.role import Role
 
@@ -70,7 +69,7 @@ def confirm_process(member: Member, inputs: DecisionInput) -> MemberRecord:
 def _has_own_io_stop(member: Member, inputs: DecisionInput) -> bool:
     """Return whether the IO thread of a replica is off, and a recovery has probably caused that."""
     channels = member.reading.channels if member.reading else ()
-    if member.role is not Role.REPLICA or [channel.io_state for channel in channels] != [ThreadState.OFF]:
+    if member.role is not Role.REPLICA or len(channels) != 1 or not channels[0].is_receiver_stopped:
         return False
     start = inputs.build_action(Row.STOPPED_REPLICA, RecoveryKind.STOPPED_REPLICA, member.key, "")
     return has_pending_io_stop(member.key, inputs.gate_context(start.finding))

@@ -18,19 +18,15 @@ from functools import cached_property
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
-from services.recovery.core.model.cluster.classify import (
-    State,
-    classify_member,
-)
+from services.recovery.core.model.cluster.classify import State, classify_member
 from services.recovery.core.model.cluster.drift import detect_local_write_drift, drift_of
-from services.recovery.core.model.cluster.member import Member, is_receiving
+from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.skips import has_unchecked_restart, may_have_skipped
 from services.recovery.core.model.cluster.starts import Start, with_start
 from services.recovery.core.model.cluster.stops import STOPPED, find_threads_stopped_by_operator, has_stop_order
 from services.recovery.core.model.operations import NO_THREADS, Threads
 from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import ClusterRecord, EffectKind, MemberRecord, SavedFlushing
-from services.recovery.core.model.servers.replicate_from import has_filters
 from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.replication.readiness import Peers, Readiness, readiness_of
@@ -188,11 +184,11 @@ class Cluster:
            replicates. A copy that does not replicate may serve another purpose.
         4. The server at the recorded address.
         """
-        server_uuid, responds = record.server_uuid, at_address is not None and at_address.reading.last_check_valid
+        server_uuid, responds = record.server_uuid, at_address is not None and at_address.responds
         if at_address is not None and responds and not at_address.shares_uuid:
             return at_address
         servers = (self.snapshot.instances[key] for key in sorted(self.snapshot.find_by_uuid(server_uuid)))
-        responding = [server for server in servers if server.reading.last_check_valid]
+        responding = [server for server in servers if server.responds]
         writers = [server for server in responding if server.takes_writes]
         former = () if self.record is None else self.record.former
         former_keys = {
@@ -202,12 +198,12 @@ class Cluster:
         if not responds:
             preferred += (server for server in responding if not _was_running_when_last_seen(server, at_address))
         elif record.role is Role.REPLICA and at_address not in writers:
-            preferred += (server for server in writers if server.cluster_id == self.cluster_id and is_receiving(server))
+            preferred += (server for server in writers if server.cluster_id == self.cluster_id and server.is_receiving)
         return next(iter(preferred), at_address)
 
     def is_current(self, instance: Instance) -> bool:
         """Return whether the last probe of a server succeeded, and began after primacy last changed that server."""
-        return instance.reading.last_check_valid and self.is_read_after_change(instance, instance.key)
+        return instance.responds and self.is_read_after_change(instance, instance.key)
 
     def is_read_after_change(self, instance: Instance, changed: InstanceKey) -> bool:
         """Return whether the last successful probe of `instance` began after the last change of server `changed`."""
@@ -242,7 +238,7 @@ class Cluster:
             key=lambda record: (record.role not in REPLACED, record.role not in (Role.CLAIMED, Role.RIVAL)),
             default=MemberRecord(server.server_uuid, server.key, Role.REPLICA),
         )
-        state = classify_member(record, server, server if server.reading.last_check_valid else None, None)
+        state = classify_member(record, server, server if server.responds else None, None)
         return None if self.record is None else record.role, state
 
     @cached_property
@@ -264,7 +260,7 @@ class Cluster:
     def drift_of(self, server: Instance) -> Drifts:
         """Return a server's data drift: the stored causes, plus the causes that the last probes show."""
         record = self._record_of(server)
-        if self.record is not None and record is not None and has_filters(server):
+        if self.record is not None and record is not None and server.has_filters:
             # A filter on a channel from outside the cluster excludes none of the cluster's own transactions.
             channels = (channel for channel in server.channels if self.record_at(channel.source) is not None)
             server = replace(server, channels=tuple(channels))
@@ -322,7 +318,7 @@ class Cluster:
 
     def may_lack_rows(self, server: Instance) -> bool | None:
         """Return whether a server may lack rows of GTIDs that it has executed; None = its filters were not read."""
-        return self.handling_of(server).hides_loss or has_filters(server)
+        return self.handling_of(server).hides_loss or server.has_filters
 
     def get_threads_stopped_by_hand(self, replica: Instance, channel: ReplicationChannel) -> Threads:
         """Return the threads (IO, SQL) of a channel that an operator has stopped; none if the replica is no member."""
@@ -393,7 +389,7 @@ class Cluster:
         is_confirmed = (
             primary is not None and primary.key == server.key and not (primary.has_restarted or primary.is_absent)
         )
-        return server.writable or (is_confirmed and server.reading.last_check_valid)
+        return server.writable or (is_confirmed and server.responds)
 
     def is_in_place(self, server: Instance) -> bool:
         """Return whether a server heads the topology as a primary, and is writable unless writes are frozen."""

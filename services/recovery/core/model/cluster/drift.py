@@ -15,14 +15,11 @@ from services.recovery.core.model.cluster.classify import find_new_setback
 from services.recovery.core.model.cluster.stops import has_passed_conflict
 from services.recovery.core.model.servers.positions import get_received, subtract_if_known, try_parse_gtids
 from services.recovery.core.model.servers.record import MemberRecord
-from services.recovery.core.model.servers.replicate_from import has_filters
 from services.shared.mysql.extra_transactions import has_unreplicated_write, written_past
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import Cause, Drift, Drifts, merged
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 
 def drift_of(record: MemberRecord | None, server: Instance | None) -> Drifts:
@@ -37,7 +34,7 @@ def _detect_drift(server: Instance, record: MemberRecord | None) -> Iterator[Dri
     # A writable server may have reused the lost GTIDs since its last probe.
     if setback is not None and (setback.reused or (server.takes_writes and not setback.of_replica)):
         yield Drift(Cause.REUSED_GTIDS)
-    if (record is None or record.role is not Role.PRIMARY) and has_filters(server):
+    if (record is None or record.role is not Role.PRIMARY) and server.has_filters:
         yield Drift(Cause.FILTERED)
     if record is not None:
         yield from detect_restart_drift(record, server)
@@ -60,7 +57,7 @@ def detect_local_write_drift(server: Instance, role: Role, primary: Instance) ->
     MariaDB resumes replication by sequence number, whichever server has used the number. For example, a replica that
     wrote 0-2-101 itself can skip 0-1-101 of the primary.
     """
-    if server.flavor is not Flavor.MARIADB or server.group is not None:
+    if not server.traits.has_gtid_positions or server.group is not None:
         return
     if not server.takes_writes and written_past(server, primary):  # A writer may still be adopted.
         yield Drift(Cause.SKIPPED)
@@ -68,7 +65,7 @@ def detect_local_write_drift(server: Instance, role: Role, primary: Instance) ->
         return
     # A write is drift only on a server that acts as a replica. After a setback, the primary itself may have lost the
     # transaction.
-    is_receiving = role is not Role.CLAIMED and any(channel.io_state is ThreadState.ON for channel in server.channels)
+    is_receiving = role is not Role.CLAIMED and server.is_receiving
     if (server.read_only or is_receiving) and primary.setback is None and has_unreplicated_write(server, primary):
         yield Drift(Cause.WRITE_ON_REPLICA)
 
@@ -130,4 +127,4 @@ def needs_row_check(record: MemberRecord | None, server: Instance) -> bool:
     enough.
     """
     is_rewound = record is not None and bool(get_rewound_gtids(record)) and record.role is not Role.COPYING
-    return is_rewound and server.flavor is Flavor.MARIADB
+    return is_rewound and server.traits.has_gtid_positions

@@ -13,7 +13,6 @@ from services.recovery.core.model.operations import MAX_INJECTED
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 
 class ErrantContent(enum.Enum):
@@ -27,7 +26,7 @@ class ErrantContent(enum.Enum):
 
 def should_read_errant_gtids(replica: Instance) -> bool:
     """Return whether a responding MySQL replica has errant GTIDs, few enough to inject as empty ones on the primary."""
-    if replica.flavor is not Flavor.MYSQL or replica.role is not Role.REPLICA or not replica.reading.last_check_valid:
+    if not replica.traits.has_gtid_sets or replica.role is not Role.REPLICA or not replica.responds:
         return False
     try:
         return 0 < MysqlGtidSet.parse(replica.errant_gtid_set).count() <= MAX_INJECTED

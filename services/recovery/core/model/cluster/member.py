@@ -8,7 +8,6 @@ from services.recovery.core.model.cluster.classify import ABSENT, NEW_PROCESS, S
 from services.recovery.core.model.cluster.drift import drift_of
 from services.recovery.core.model.servers.record import MemberRecord
 from services.shared.mysql.extra_transactions import Comparison, Unknown, compare
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import handling_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -79,8 +78,3 @@ class Member:
         if self.instance is None or other.instance is None:
             return Unknown(f"{self.key if self.instance is None else other.key} is absent")
         return compare(self.instance, other.instance)
-
-
-def is_receiving(instance: Instance, source: InstanceKey | None = None) -> bool:
-    """Return whether a server has an IO thread that is connected to `source`, or to any source if that is None."""
-    return any(channel.io_state is ThreadState.ON and source in (None, channel.source) for channel in instance.channels)

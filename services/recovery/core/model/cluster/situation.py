@@ -21,17 +21,12 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from services.recovery.core.model.cluster.cluster import Cluster
-from services.recovery.core.model.cluster.member import is_receiving
 from services.recovery.core.model.cluster.stops import is_backup_stop
 from services.recovery.core.model.operations import NO_THREADS, Threads, apply_all, find_started_threads
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
-from services.recovery.core.model.servers.copies import (
-    CopyHosts,
-    no_copy_host,
-)
+from services.recovery.core.model.servers.copies import CopyHosts, no_copy_host
 from services.recovery.core.model.servers.positions import (
     classify_transactions,
-    find_channel,
     find_own_transactions,
     get_executed,
     get_failover_source,
@@ -47,8 +42,7 @@ from services.shared.mysql.extra_transactions import Same
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.replication.upstreams import written_by
-from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.role import Role
@@ -63,7 +57,7 @@ def find_dead_intermediates(snapshot: TopologySnapshot, failed: InstanceKey) -> 
     """
     intermediates: set[InstanceKey] = set()
     level = {replica.key: replica for replica in snapshot.direct_replicas(failed)}
-    while level and not any(replica.reading.last_check_valid for replica in level.values()):
+    while level and not any(replica.responds for replica in level.values()):
         intermediates |= level.keys()
         below = (replica for key in sorted(level) for replica in snapshot.direct_replicas(key))
         level = {
@@ -112,7 +106,7 @@ def as_read_bottom_up(cluster: Cluster, *replicas: InstanceKey) -> Cluster:
             continue
         source = instance_of(cluster.snapshot, replica.sources[0])
         source_gtids, replica_gtids = get_executed(source), get_executed(replica)
-        if source_gtids is not None and replica_gtids is not None and replica.flavor is source.flavor:
+        if source_gtids is not None and replica_gtids is not None and replica.has_flavor_of(source):
             cluster = cluster.with_readings(
                 [replace(source, executed_gtid_set=str(union(source_gtids, replica_gtids)))]
             )
@@ -134,8 +128,8 @@ def as_read_before_primary(cluster: Cluster, key: InstanceKey) -> Cluster:
         return cluster
     receiver = replica
     for source in (instance_of(cluster.snapshot, above) for above in list_sources_above(cluster.snapshot, key)):
-        is_intact = source.reading.last_check_valid and source.setback is None and not source.errant_gtid_set
-        if not (is_intact and is_receiving(receiver, source.key)):
+        is_intact = source.responds and source.setback is None and not source.errant_gtid_set
+        if not (is_intact and receiver.receives_from(source.key)):
             break
         if source.key == primary.key:
             channel = replace(replica.channels[0], received_gtid_set="")
@@ -182,8 +176,7 @@ def instance_of(snapshot: TopologySnapshot, key: InstanceKey) -> Instance:
 
 def describe_unreachable(instance: Instance) -> str:
     """Return the text "does not respond (REASON)" for an unreachable instance; empty if it responds."""
-    reading = instance.reading
-    return "" if reading.last_check_valid else f"does not respond ({reading.error or 'its last probe failed'})"
+    return "" if instance.responds else f"does not respond ({instance.reading.error or 'its last probe failed'})"
 
 
 _WAS_DEAD: Final = "it was dead when this recovery began"
@@ -302,12 +295,12 @@ class Situation:
         failover begins with that.
         """
         channel, is_failover = (
-            find_channel(replica, get_failover_source(replica, self.failed)),
+            replica.channel_from(get_failover_source(replica, self.failed)),
             self.kind.begins_with_freeze,
         )
         if channel is None or (is_failover and replica.key == self.target):
             return NO_THREADS
-        if ThreadState.OFF not in (channel.io_state, channel.sql_state) and not channel.runs_until:
+        if not channel.has_stopped_thread and not channel.runs_until:
             return NO_THREADS
         stopped_threads = self._without_own_stops(replica, self.cluster.get_threads_stopped_by_hand(replica, channel))
         is_frozen_by_hand = (
@@ -340,7 +333,7 @@ class Situation:
         """Return whether a backup tool may have stopped a replica's SQL thread; a failover may then start it again."""
         record, channel = (
             self.cluster.record_at(replica.key),
-            find_channel(replica, get_failover_source(replica, self.failed)),
+            replica.channel_from(get_failover_source(replica, self.failed)),
         )
         return (
             record is not None
@@ -354,8 +347,8 @@ class Situation:
         if freezes := [step for step in self.steps if step.kind is StepKind.FREEZE]:
             # A freeze has an undo only if it found the IO thread running. Later readings show the freeze itself.
             return any(step.undo for step in freezes)
-        replicas = (replica for replica in self.direct_replicas if replica.reading.last_check_valid)
-        return any(channel.io_state is not ThreadState.OFF for replica in replicas for channel in replica.channels)
+        replicas = responding(self.direct_replicas)
+        return any(replica.may_receive for replica in replicas)
 
     @property
     def is_fenced(self) -> bool:
@@ -456,10 +449,7 @@ class Situation:
         before_freeze = apply_all(
             (undo for step in self.steps_on(server, StepKind.FREEZE) for undo in step.undo), server
         )
-        is_stopped = all(
-            ThreadState.OFF in (channel.io_state, channel.sql_state) and not channel.sql_errno
-            for channel in before_freeze.channels
-        )
+        is_stopped = all(channel.has_stopped_thread and not channel.sql_errno for channel in before_freeze.channels)
         return is_stopped and find_own_transactions(server, self.primary) != Same()
 
     def find_complete_alternatives(self, writer: Instance) -> list[InstanceKey]:
@@ -474,7 +464,7 @@ class Situation:
         return [
             server.key
             for server in (*candidates, self.primary)
-            if server.reading.last_check_valid and not server.stalled
+            if server.responds and not server.stalled
             if self.cluster.may_lack_rows(server) is False
         ]
 
@@ -509,14 +499,12 @@ class Situation:
         if self.dead_intermediates is not None:
             return self.dead_intermediates
         replicas = self.snapshot.direct_replicas(self.failed)
-        alive = [replica for replica in replicas if replica.reading.last_check_valid]
+        alive = responding(replicas)
         if not alive:
             # No descendant has seen the failure: the primary and its replicas may be healthy, but isolated together.
             return find_dead_intermediates(self.snapshot, self.failed) if self.is_forced else frozenset()
-        dead = [
-            replica.key for replica in replicas if not replica.reading.last_check_valid and self.kind.begins_with_freeze
-        ]
-        descendants = (server for server in find_descendants(self.snapshot, dead) if server.reading.last_check_valid)
+        dead = [replica.key for replica in replicas if not replica.responds and self.kind.begins_with_freeze]
+        descendants = responding(find_descendants(self.snapshot, dead))
         return frozenset(server.sources[0] for server in descendants if self._is_ahead(server, alive))
 
     def _is_ahead(self, descendant: Instance, replicas: Iterable[Instance]) -> bool:
@@ -540,10 +528,10 @@ class Situation:
         - The replica is in `dead_intermediates`, and has returned. It was not frozen, and its replicas have taken its
           place.
         """
-        is_intact = replica.reading.last_check_valid and replica.read_only and replica.key not in self.maybe_promoted
+        is_intact = replica.is_read_only and replica.key not in self.maybe_promoted
         if replica.key in self.excluded and (not is_intact or replica.key == self.target):
             return as_unreachable(replica, self.excluded[replica.key])
-        has_returned = replica.reading.last_check_valid and replica.key in (self.dead_intermediates or ())
+        has_returned = replica.responds and replica.key in (self.dead_intermediates or ())
         return as_unreachable(replica, _WAS_DEAD) if has_returned else replica
 
     def plan(self, successor: InstanceKey | None, steps: Iterable[Step], loss: Loss, **details: Any) -> Plan:

@@ -22,11 +22,9 @@ from dataclasses import replace
 from typing import Final
 
 from services.recovery.core.model.servers.record import MemberRecord, StopCause
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import Cause
 from services.shared.topology.instance import GAP_IN_LOG, SEARCHING_LOG, UNCHECKED_RESTART, Instance
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 _COMPARED: Final = "-compared"
 
@@ -49,7 +47,7 @@ def without_unchecked_restart(record: MemberRecord) -> MemberRecord:
 def as_rebuilt(record: MemberRecord, server: Instance) -> MemberRecord:
     """Return a member's record after its rebuild. The restart with a new binary log hides no skip."""
     # A hook may copy without a restart. The trace of an earlier skip then stays, and must not count again.
-    if server.flavor is not Flavor.MARIADB or _has_recorded_skip(record, server):
+    if not server.traits.has_gtid_positions or _has_recorded_skip(record, server):
         return record
     return replace(record, skip_trace=f"{server.process}{_COMPARED}")
 
@@ -60,7 +58,7 @@ def may_have_skipped(record: MemberRecord, server: Instance) -> bool:
         return False
     if server.skip_trace.endswith(GAP_IN_LOG) and any(drift.cause is Cause.FILTERED for drift in record.drift):
         return False  # A filter leaves gaps too, also that of a source.
-    if server.flavor is Flavor.MARIADB:
+    if server.traits.has_gtid_positions:
         return record.skip_trace != _with_any_starts(server.skip_trace)
     # MySQL's trace is the error itself. If a probe has seen that error, `has_passed_conflict` decides instead.
     return record.stop_cause is not StopCause.CONFLICT and not any(channel.sql_errno for channel in server.channels)
@@ -78,7 +76,7 @@ def with_skip_trace(record: MemberRecord, reading: Instance | None) -> MemberRec
     if reading.skip_trace.endswith(UNCHECKED_RESTART) and is_covered:
         return record
     record = replace(record, skip_trace=reading.skip_trace)
-    is_stopped = any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in reading.channels)
+    is_stopped = reading.has_stopped_thread
     return with_start_expected(record) if is_stopped or not reading.channels else record
 
 

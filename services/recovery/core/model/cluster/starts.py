@@ -14,7 +14,6 @@ from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import MemberRecord
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import ProcessMatch, match_process
-from services.shared.topology.server import Flavor
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +26,7 @@ class Start:
 
 def find_start(server: Instance) -> Start | None:
     """Return how a MariaDB server has started; None if its configuration was not read, or no longer shows that."""
-    options = server.settings.startup_options if server.settings and server.flavor is Flavor.MARIADB else ()
+    options = server.settings.startup_options if server.settings and server.traits.forgets_read_only else ()
     values = (option.removeprefix("read_only=") for option in options if option.startswith("read_only="))
     return next((Start(server.process, value != "OFF") for value in values), None)
 

@@ -18,7 +18,6 @@ from services.shared.topology.channel import (
     SHORTEST_RETRY_PERIOD,
     TOO_MANY_CONNECTIONS,
     ReplicationChannel,
-    ThreadState,
 )
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import ProcessMatch, match_process
@@ -43,7 +42,7 @@ def has_passed_conflict(record: MemberRecord, replica: Instance) -> bool:
     """
     if record.stop_cause is not StopCause.CONFLICT or not replica.channels:
         return False
-    return all(channel.sql_state is ThreadState.ON for channel in replica.channels)
+    return all(channel.is_applying for channel in replica.channels)
 
 
 def classify_stop(record: MemberRecord, replica: Instance) -> StopCause | None:
@@ -60,7 +59,7 @@ def classify_stop(record: MemberRecord, replica: Instance) -> StopCause | None:
         return own_cause
     if any(is_held_back(record, replica, channel) for channel in replica.channels):
         return StopCause.OPERATOR if has_stop_order(record, replica) else StopCause.BACKUP
-    if not any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in replica.channels):
+    if not replica.has_stopped_thread:
         return None
     channel, *others = replica.channels
     if others or record.stop_cause in (StopCause.PERMANENT, *_BY_HAND):
@@ -71,8 +70,8 @@ def classify_stop(record: MemberRecord, replica: Instance) -> StopCause | None:
         # A file position can be older than the data after a crash, and an operator may be at work on a restored server.
         is_intact = channel.gtid_positioning and find_new_setback(record, replica) is None
         return StopCause.RESTART if is_restart and is_intact else StopCause.PERMANENT
-    io_thread_may_run = channel.io_state is not ThreadState.OFF or _has_used_up_attempts(channel)
-    sql_thread_may_run = channel.sql_state is not ThreadState.OFF or channel.has_given_up_lock
+    io_thread_may_run = not channel.is_receiver_stopped or _has_used_up_attempts(channel)
+    sql_thread_may_run = not channel.is_applier_stopped or channel.has_given_up_lock
     return StopCause.TRANSIENT_ERROR if io_thread_may_run and sql_thread_may_run else StopCause.PERMANENT
 
 
@@ -88,12 +87,13 @@ def _classify_own_stop(record: MemberRecord, replica: Instance) -> StopCause | N
     has_restarted = channel.never_started or match_process(replica, record.process) is ProcessMatch.OTHER
     if has_restarted or channel.applier_errors or channel.runs_until or channel.sql_delay:
         return None
-    if channel.sql_state is ThreadState.OFF and channel.io_state is not ThreadState.CONNECTING:
+    if channel.is_applier_stopped and not channel.is_connecting:
         return StopCause.FAILED_CHANGE
-    if record.stop_cause is StopCause.FAILED_CHANGE and channel.io_state is ThreadState.OFF:
+    if record.stop_cause is StopCause.FAILED_CHANGE and channel.is_receiver_stopped:
         return StopCause.FAILED_CHANGE
-    has_caught_up = channel.replicating and channel.lag is not None and channel.lag < _MIN_LAG_OF_BLOCKED_APPLIER
-    is_stopping = record.stop_cause is StopCause.STOPPING and channel.io_state is not ThreadState.OFF
+    backlog = channel.applier_backlog
+    has_caught_up = channel.replicating and backlog is not None and backlog < _MIN_LAG_OF_BLOCKED_APPLIER
+    is_stopping = record.stop_cause is StopCause.STOPPING and not channel.is_receiver_stopped
     return StopCause.STOPPING if is_stopping and not has_caught_up else None
 
 
@@ -109,7 +109,7 @@ def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationCh
     if channel.runs_until:
         return True
     is_recorded, is_replica = record.stop_cause in _BY_HAND, record.role is Role.REPLICA
-    if channel.sql_state is not ThreadState.OFF:
+    if not channel.is_applier_stopped:
         return bool(channel.sql_delay) and _is_io_thread_stopped(channel) and (is_replica or is_recorded)
     # The SQL thread is stopped. A recorded stop by hand remains one; otherwise an error explains the stop.
     if is_recorded or channel.applier_errors:
@@ -125,12 +125,12 @@ def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationCh
 def find_threads_stopped_by_operator(record: MemberRecord, replica: Instance, channel: ReplicationChannel) -> Threads:
     """Return the threads of a channel that count as stopped by an operator, so that procedures leave them stopped."""
     if not is_held_back(record, replica, channel):
-        is_only_io_stopped = channel.sql_state is ThreadState.ON and _is_io_thread_stopped(channel)
+        is_only_io_stopped = channel.is_applying and _is_io_thread_stopped(channel)
         return Threads.IO if is_only_io_stopped and record.role is Role.REPLICA else NO_THREADS
-    sql_thread = Threads.SQL if channel.runs_until or channel.sql_state is ThreadState.OFF else NO_THREADS
+    sql_thread = Threads.SQL if channel.runs_until or channel.is_applier_stopped else NO_THREADS
     # A long outage of the source ends the IO thread. That must not make a backup look like an operator's stop.
     has_given_up = record.stop_cause is StopCause.BACKUP and _has_used_up_attempts(channel)
-    return sql_thread | (Threads.IO if channel.io_state is ThreadState.OFF and not has_given_up else NO_THREADS)
+    return sql_thread | (Threads.IO if channel.is_receiver_stopped and not has_given_up else NO_THREADS)
 
 
 def is_backup_stop(record: MemberRecord, channel: ReplicationChannel, stopped_threads: Threads) -> bool:
@@ -153,7 +153,7 @@ def has_stop_order(record: MemberRecord, replica: Instance) -> bool:
 
 
 def _is_io_thread_stopped(channel: ReplicationChannel) -> bool:
-    return channel.io_state is ThreadState.OFF and not channel.io_errno
+    return channel.is_receiver_stopped and not channel.io_errno
 
 
 def is_slow_to_reconnect(replica: Instance, source: Instance) -> bool:
@@ -164,7 +164,7 @@ def is_slow_to_reconnect(replica: Instance, source: Instance) -> bool:
     if len(replica.channels) != 1 or source.uptime is None:
         return False
     (channel,) = replica.channels
-    if channel.io_state is not ThreadState.CONNECTING or channel.sql_state is not ThreadState.ON:
+    if not channel.is_connecting or not channel.is_applying:
         return False
     # Each mysqld start opens a new binary log. A replica that has read from this file has reconnected since the start.
     read_position, source_position = channel.read_position, source.binlog_position

@@ -11,8 +11,6 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.servers.positions import uses_file_position
-from services.recovery.core.model.servers.replicate_from import has_filters
 from services.shared.topology.channel import BinlogPosition, TlsProfile
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -84,7 +82,7 @@ def choose_port_rule(
     """
     if running_for is None:
         return PortRule.CLOSE if is_replaced or is_failing_over else PortRule.OPEN
-    is_fenced = server.reading.last_check_valid and server.read_only and not server.admits_writes
+    is_fenced = server.is_read_only and not server.admits_writes
     awaits_fence = is_replaced and not is_fenced and running_for < _MAX_WAIT_FOR_FENCE
     return PortRule.KEEP if is_failing_over or awaits_fence else PortRule.OPEN
 
@@ -108,9 +106,9 @@ def get_primary_host(replica: Instance, primary: InstanceKey) -> str:
 
 def why_cannot_fetch(replica: Instance, source: InstanceKey) -> str:
     """Return why a replica cannot fetch its source's transactions from an agent, or "" if it can."""
-    if uses_file_position(replica, source):
+    if replica.uses_file_position(source):
         return "replicates without GTIDs"
-    return "has replication filters, which the temporary channel would lack" if has_filters(replica) else ""
+    return "has replication filters, which the temporary channel would lack" if replica.has_filters else ""
 
 
 def get_tls_profile_for_agent(replica: Instance) -> TlsProfile | None:

@@ -17,7 +17,6 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from services.recovery.core.model.operations import dialect_of
-from services.recovery.core.model.servers.replicate_from import has_filters
 from services.shared.group_version import GroupVersion
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
@@ -65,13 +64,13 @@ def why_log_unusable(server: Instance) -> str:
         return f"{server.key} is not MySQL 8.0 or later"
     if server.gtid_mode.upper() != "OFF":
         return f"gtid_mode of {server.key} is not OFF"
-    if not (server.log_bin and server.log_replica_updates):
+    if not server.logs_what_it_replicates:
         return f"{server.key} does not log replicated changes"
     if settings is None or not (settings.preserve_commit_order or settings.parallel_workers in (0, 1)):
         return f"the applier of {server.key} is not known to preserve the commit order"
     if len(server.channels) + len(server.upstreams) > 1 or server.group is not None:
         return f"{server.key} has several sources"
-    return f"{server.key} has replication filters" if has_filters(server) else ""
+    return f"{server.key} has replication filters" if server.has_filters else ""
 
 
 def find_continuation(anchor: Sequence[Commit], source_log: Iterable[Commit], replica_server_id: int) -> BinlogPosition:

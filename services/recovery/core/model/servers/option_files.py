@@ -33,8 +33,8 @@ class OptionFile:
         """
         settings = server.settings
         is_wrong_by_name = {
-            "log_bin": server.log_bin is False,
-            "log_slave_updates": server.log_replica_updates is False,
+            "log_bin": server.lacks_binary_log,
+            "log_slave_updates": server.omits_replicated_from_log,
             "binlog_format": server.binlog_format not in ("", "ROW"),
             "sync_binlog": settings is not None and settings.sync_binlog not in (None, 1),
             "innodb_flush_log_at_trx_commit": settings is not None

@@ -30,7 +30,7 @@ from services.shared.mysql.gtid import (
     MysqlGtidSet,
     parse_gtid_set,
 )
-from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -110,10 +110,6 @@ def get_purged(instance: Instance) -> GtidSet | None:
     return try_parse_gtids(instance.flavor, instance.purged_gtid_set)
 
 
-def find_channel(instance: Instance, source: InstanceKey) -> ReplicationChannel | None:
-    return next((channel for channel in (*instance.channels, *instance.upstreams) if channel.source == source), None)
-
-
 def get_failover_source(replica: Instance, failed: InstanceKey) -> InstanceKey:
     """Return a replica's source during a failover: the failed primary, or a dead intermediate replica."""
     sources = replica.sources
@@ -126,22 +122,16 @@ def get_received(instance: Instance, source: InstanceKey) -> GtidSet | None:
     The retrieved set alone is not enough, because it may be empty after a restart or a re-point.
     """
     executed_gtids = get_executed(instance)
-    channel = find_channel(instance, source)
+    channel = instance.channel_from(source)
     if executed_gtids is None or channel is None:
         return executed_gtids
     retrieved_gtids = try_parse_gtids(instance.flavor, channel.received_gtid_set)
     return None if retrieved_gtids is None else union(executed_gtids, retrieved_gtids)
 
 
-def uses_file_position(instance: Instance, source: InstanceKey) -> bool:
-    """Return whether an instance replicates from a source by file and offset, not by GTID."""
-    channel = find_channel(instance, source)
-    return channel is not None and not channel.gtid_positioning
-
-
 def get_received_position(instance: Instance, source: InstanceKey) -> BinlogPosition | None:
     """Return the position in the source's binary log up to which a server has received events, or None if unknown."""
-    channel = find_channel(instance, source)
+    channel = instance.channel_from(source)
     if channel is None:
         return None
     if channel.read_position is None or channel.has_stale_read_position:
@@ -159,7 +149,7 @@ def has_received(instance: Instance, source: InstanceKey, position: BinlogPositi
 
 def has_applied_relay_log(instance: Instance, source: InstanceKey) -> bool | None:
     """Return whether a server has applied its whole relay log from a source, or None if that is unknown."""
-    channel = find_channel(instance, source)
+    channel = instance.channel_from(source)
     if channel is not None and not channel.gtid_positioning:
         if channel.read_position is None or channel.executed_position is None:
             return None
@@ -175,8 +165,8 @@ def may_have_backlog(instance: Instance, source: InstanceKey) -> bool:
     lower the GTID position. The file positions also differ after an incomplete transaction, so only an idle applier
     proves that no backlog is left.
     """
-    channel = find_channel(instance, source)
-    if instance.flavor is Flavor.MARIADB and channel and channel.read_position and channel.executed_position:
+    channel = instance.channel_from(source)
+    if instance.traits.has_gtid_positions and channel and channel.read_position and channel.executed_position:
         return channel.read_position.follows(channel.executed_position) or not has_applied_relay_log(instance, source)
     return not has_applied_relay_log(instance, source)
 
@@ -187,14 +177,6 @@ def count_unapplied(instance: Instance, source: InstanceKey) -> int:
     if unapplied_gtids is None or not get_received(instance, source):
         return int(has_applied_relay_log(instance, source) is False)
     return unapplied_gtids.count()
-
-
-def get_lag(instance: Instance, source: InstanceKey) -> timedelta | None:
-    """Return the lag behind a source, from the operator's lag query or else from the server, or None if unknown."""
-    channel = find_channel(instance, source)
-    if channel is None:
-        return None
-    return channel.query_lag if channel.query_lag is not None else channel.lag
 
 
 def find_gtids_from_other_sources(
@@ -244,7 +226,8 @@ def estimate_lag_at_failure(instance: Instance, failed: Instance, source: Instan
     The reported lag keeps growing after the source has failed, so the time since the last contact is subtracted. For
     example, a lag of 12 s that was read 10 s after the last contact means a lag of 2 s at the failure.
     """
-    lag, channel, read_time = get_lag(instance, source), find_channel(instance, source), instance.reading.last_seen_time
+    lag, channel = instance.lag_behind(source), instance.channel_from(source)
+    read_time = instance.reading.last_seen_time
     if lag is None or channel is None or read_time is None:
         return lag
     # Both ages estimate the time since the last contact. The smaller one never understates the lag.
@@ -323,7 +306,7 @@ def get_unapplied(replica: Instance, source: InstanceKey) -> GtidSet | None:
     compared with the replicated transactions only.
     """
     received_gtids, executed_gtids = get_received(replica, source), get_executed(replica)
-    state, channel, own_server_ids = replica.mariadb_gtid_state, find_channel(replica, source), [replica.server_id]
+    state, channel, own_server_ids = replica.mariadb_gtid_state, replica.channel_from(source), [replica.server_id]
     if (
         state
         and channel
@@ -358,7 +341,7 @@ def build_salvage_statements(replica: Instance, source: InstanceKey) -> tuple[st
     """
     dialect = dialect_of(replica)
     statements = render_sql(sequences.apply_received(replica, source), dialect)
-    unapplied_gtids, channel = get_unapplied(replica, source), find_channel(replica, source)
+    unapplied_gtids, channel = get_unapplied(replica, source), replica.channel_from(source)
     if channel is not None and (channel.sql_delay or StartReplica(channel=channel.name).discards_relay_log(replica)):
         # A change that names the current relay log position keeps the relay log, and so does a start without GTID.
         options = [
@@ -372,7 +355,7 @@ def build_salvage_statements(replica: Instance, source: InstanceKey) -> tuple[st
         return statements
     wait = f"SELECT WAIT_FOR_EXECUTED_GTID_SET({literal(str(unapplied_gtids))})"
     export = f"mysqlbinlog --read-from-remote-server --include-gtids={literal(str(unapplied_gtids))}"
-    return (*statements, wait, *((export,) if replica.log_bin and replica.log_replica_updates else ()))
+    return (*statements, wait, *((export,) if replica.logs_what_it_replicates else ()))
 
 
 def with_relay_log_applied(replica: Instance, fetched_gtids: str = "") -> Instance:

@@ -21,7 +21,7 @@ from services.shared.topology.identity import mariadb_server_uuid
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.server import FLUSHING_AT_COMMIT, Flavor
+from services.shared.topology.server import FLUSHING_AT_COMMIT
 from services.shared.topology.snapshot import TopologySnapshot
 
 MAX_POSITION: Final = 16_000
@@ -151,7 +151,7 @@ class MemberRecord:
 
         Discovery derives a UUID from the server's main endpoint until it has received the record.
         """
-        if server.flavor is not Flavor.MARIADB or server.server_uuid in ("", self.server_uuid):
+        if not server.traits.lacks_server_uuid or server.server_uuid in ("", self.server_uuid):
             return False
         derived_uuid = mariadb_server_uuid(self.endpoint, server.server_id)
         # The server is the member if the recorded UUID derives from this endpoint and its server ID, or if the record

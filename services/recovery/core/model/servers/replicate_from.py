@@ -14,27 +14,21 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import dialect_of
-from services.recovery.core.model.servers.positions import (
-    find_channel,
-    get_purged,
-    has_applied_relay_log,
-    subtract_if_known,
-)
+from services.recovery.core.model.servers.positions import get_purged, has_applied_relay_log, subtract_if_known
 from services.shared.advice.replication import NEW_SERVER_ID
 from services.shared.mysql.extra_transactions import would_skip, written_past
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
-from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters, ThreadState
+from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.sources import ancestry_of
 
 FORMAT_ORDER: Final = {"STATEMENT": 0, "MIXED": 1, "ROW": 2}
 """The order of binary log formats. A replica with a binary log cannot replicate from a source with a later format."""
-_NO_FILTERS: Final = ReplicationFilters()
+
 UNKNOWN_HOST_ERROR: Final = 2005
 """The error of an IO thread that cannot resolve the name of its source."""
 
@@ -42,34 +36,6 @@ UNKNOWN_HOST_ERROR: Final = 2005
 def rank_binlog_format(instance: Instance) -> int:
     """Return the place of a server's binary log format in `FORMAT_ORDER`. An unknown format comes last."""
     return FORMAT_ORDER.get(instance.binlog_format.upper(), len(FORMAT_ORDER))
-
-
-def rejects_row_events(replica: Instance) -> bool:
-    """Return whether the applier of a replica stops at a row event, with error 1666. MariaDB applies it in any case."""
-    logs_replicated_changes = replica.log_bin and replica.log_replica_updates
-    return (
-        bool(logs_replicated_changes)
-        and replica.flavor is not Flavor.MARIADB
-        and replica.binlog_format.upper() == "STATEMENT"
-    )
-
-
-def list_filters(instance: Instance) -> list[ReplicationFilters | None]:
-    """Return the replication filters of each channel, with None for a channel whose settings were not read."""
-    return [channel.settings.filters if channel.settings is not None else None for channel in instance.channels]
-
-
-def has_filters(instance: Instance) -> bool | None:
-    """Return whether a server has replication filters, or None if its settings were not read."""
-    filters = list_filters(instance)
-    if any(channel_filters is not None and channel_filters != _NO_FILTERS for channel_filters in filters):
-        return True
-    return None if None in filters else False
-
-
-def get_configured_delay(instance: Instance) -> timedelta:
-    """Return the largest configured delay of an instance's channels; zero without channels."""
-    return max((channel.sql_delay for channel in instance.channels), default=timedelta())
 
 
 def with_tls_if_offered(template: ReplicationChannel, members: Iterable[Instance]) -> ReplicationChannel:
@@ -88,32 +54,33 @@ def refuses_auto_position(source: Instance, replica: Instance) -> bool:
 def _list_refusals(replica: Instance, source: Instance, policy: Policy, promoted: bool) -> Iterator[str]:
     if replica.key == source.key:
         yield "it is the same instance"
-    if not source.log_bin:
+    if not source.has_binary_log:
         yield f"{source.key} has no binary log"
-    if source.channels_in_use and not source.log_replica_updates and not promoted:
+    if source.channels_in_use and not source.logs_what_it_replicates and not promoted:
         yield f"{source.key} does not log replicated changes"
     if not policy.lower_replica_version_allowed and replica.version_numbers < source.version_numbers:
         yield f"its version {replica.version} is lower than {source.version} of {source.key}"
-    logs_replicated_changes = replica.log_bin and replica.log_replica_updates
     # MIXED is MariaDB's default, so its clusters pass through this state while they restart with ROW.
-    logs_any_format = replica.flavor is Flavor.MARIADB and replica.binlog_format.upper() == "MIXED"
-    if logs_replicated_changes and not logs_any_format and rank_binlog_format(replica) < rank_binlog_format(source):
+    logs_any_format = replica.traits.applies_any_format and replica.binlog_format.upper() == "MIXED"
+    has_lower_format = rank_binlog_format(replica) < rank_binlog_format(source)
+    if replica.logs_what_it_replicates and has_lower_format and not logs_any_format:
         yield f"its binary log format {replica.binlog_format} does not allow {source.binlog_format} of {source.key}"
-    if policy.verify_replication_filters and has_filters(source) and has_filters(replica) is False:
+    if policy.verify_replication_filters and source.has_filters and replica.has_filters is False:
         yield f"{source.key} has replication filters, and it has none"
     if replica.server_id and replica.server_id == source.server_id:
         yield f"it has the same server ID {replica.server_id} as {source.key}"
     if refuses_auto_position(source, replica):
         yield f"it uses GTID auto-positioning, but the gtid_mode of {source.key} is {source.gtid_mode}, not ON"
     # MariaDB has no server UUID; primacy derives one from the server ID and the endpoint.
-    if replica.flavor is not Flavor.MARIADB and replica.server_uuid and replica.server_uuid == source.server_uuid:
+    if not replica.traits.lacks_server_uuid and replica.server_uuid and replica.server_uuid == source.server_uuid:
         yield f"it has the same server UUID as {source.key}"
     # MariaDB connects without TLS then. MySQL 5.7 may offer its replicas versions of TLS that primacy does not use.
-    offers_no_tls = source.has_tls is False and source.flavor is not Flavor.MARIADB and source.version_numbers >= (8, 0)
-    if offers_no_tls and replica.has_tls and any(channel.tls for channel in replica.channels_in_use):
+    offers_no_tls = source.has_tls is False and source.version_numbers >= (8, 0)
+    uses_tls = replica.has_tls and any(channel.tls for channel in replica.channels_in_use)
+    if offers_no_tls and uses_tls and not source.traits.falls_back_from_tls:
         yield f"its channel requires TLS, and {source.key} has no certificate"
-    source_delay = get_configured_delay(source)
-    if get_configured_delay(replica) < source_delay and source_delay > policy.reasonable_maintenance_lag:
+    source_delay = source.configured_delay
+    if replica.configured_delay < source_delay and source_delay > policy.reasonable_maintenance_lag:
         yield f"{source.key} is delayed by {source_delay.total_seconds():g} s, more than it"
 
 
@@ -225,12 +192,12 @@ def needs_address(replica: Instance, source: Instance, snapshot: TopologySnapsho
 
     Otherwise a replica keeps its name and waits for DNS, because an address may change later.
     """
-    if len(replica.channels) != 1 or not (source.semi_sync.lacks_replicas and source.semi_sync.source_status):
+    if len(replica.channels) != 1 or not source.semi_sync.blocks_commits:
         return False
     (channel,) = replica.channels
-    if (channel.io_state, channel.io_errno) != (ThreadState.CONNECTING, UNKNOWN_HOST_ERROR) or channel.runs_until:
+    if not channel.is_connecting or channel.io_errno != UNKNOWN_HOST_ERROR or channel.runs_until:
         return False
-    has_applied_all = channel.sql_state is ThreadState.ON and has_applied_relay_log(replica, source.key)
+    has_applied_all = channel.is_applying and has_applied_relay_log(replica, source.key)
     has_address = is_address(choose_source_endpoint(replica, source.key, snapshot).host)
     return bool(replica.semi_sync.replica_enabled and has_applied_all and has_address)
 
@@ -241,12 +208,12 @@ def may_be_in_lookup(replica: Instance, source: InstanceKey) -> bool:
     An IO thread looks up its source when it reconnects. A semi-synchronous one of MariaDB does so again as it stops,
     to kill its session there. A running applier with work is the likelier reason: a lock may block it.
     """
-    channel = find_channel(replica, source)
+    channel = replica.channel_from(source)
     if channel is None or is_address(channel.endpoint.host) or channel.endpoint.is_loopback:
         return False
-    if channel.io_state is ThreadState.OFF:
+    if channel.is_receiver_stopped:
         return False
-    return channel.sql_state is ThreadState.OFF or has_applied_relay_log(replica, source) is True
+    return channel.is_applier_stopped or has_applied_relay_log(replica, source) is True
 
 
 def _verifies_host_name(channel: ReplicationChannel, replica: Instance) -> bool:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from services.recovery.core.model.recovery import PromotionPosition, RecoveryOptions
-from services.recovery.core.model.servers.positions import uses_file_position, with_relay_log_applied
+from services.recovery.core.model.servers.positions import with_relay_log_applied
 from services.recovery.core.model.servers.record import SavedFlushing
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.model.steps.command import Command, Context, DryRun, StepResult
@@ -61,7 +61,7 @@ class ApplierCommand(Command):
     def assume_applied(self, server: Instance, dry_run: DryRun) -> StepResult:
         """Return the result of a dry run in which the replica reaches its target."""
         dry_run.update(with_relay_log_applied(server, fetched_gtids=self.target))
-        position = PromotionPosition(LATER, LATER) if uses_file_position(server, self.source) else None
+        position = PromotionPosition(LATER, LATER) if server.uses_file_position(self.source) else None
         return ApplierResult(self.step.number, StepState.DONE, gtid_set=self.target, promotion_position=position)
 
 

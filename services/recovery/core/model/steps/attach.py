@@ -30,9 +30,7 @@ class ChannelCommand(Command):
 
     def begin(self, context: Context) -> Command:
         key, replicas = self.step.instance, context.snapshot.direct_replicas(self.successor)
-        other_replicas = tuple(
-            replica for replica in replicas if replica.key != key and replica.reading.last_check_valid
-        )
+        other_replicas = tuple(replica for replica in replicas if replica.key != key and replica.responds)
         return replace(
             self, was_primary=context.was_primary(key), replicas=other_replicas, remembered=context.remembered_channel
         )

@@ -7,7 +7,6 @@ from datetime import timedelta
 
 from services.recovery.core.model.operations import Operations, StartReplica
 from services.recovery.core.model.sequences import apply_received, find_channel_name, repoint
-from services.recovery.core.model.servers.positions import uses_file_position
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.model.steps.applier import ApplierCommand
 from services.recovery.core.model.steps.command import DryRun, StepResult
@@ -36,7 +35,7 @@ class CatchUpCommand(ApplierCommand):
 
 def await_catch_up_step(target: Instance, primary: InstanceKey) -> Step:
     """Return the step that waits until a switchover's target has caught up. Without GTID, it may stop the applier."""
-    undo = apply_received(target, primary) if uses_file_position(target, primary) else ()
+    undo = apply_received(target, primary) if target.uses_file_position(primary) else ()
     return make_step(target, StepKind.CATCH_UP, source=primary, undo=undo)
 
 

@@ -199,7 +199,7 @@ class Command:
         if step.instance is None:
             return self.done()
         server = dry_run.server(step.instance)
-        if not server.reading.last_check_valid:
+        if not server.responds:
             gone = dry_run.has_crashed(server.key)
             return StepResult(step.number, StepState.FAILED, error=server.reading.error, dead=True, gone=gone)
         _ = step.statements  # Raises ValueError for a malformed setting, as the execution would.

@@ -20,7 +20,6 @@ from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.model.steps.command import Command, DryRun, StepResult
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
 
 
 class ConfigureCommand(Command):
@@ -86,7 +85,7 @@ class SemiSyncCommand(Command):
 def get_semi_sync_wait(primary: Instance) -> SemiSyncSource | None:
     """Return the semi-sync wait that a primary had when last read, or None if it was disabled or is unknown."""
     semi_sync = primary.semi_sync
-    count = 1 if primary.flavor is Flavor.MARIADB else semi_sync.wait_for_replica_count or 1
+    count = 1 if primary.traits.waits_for_one_replica else semi_sync.wait_count
     return SemiSyncSource(count, semi_sync.timeout) if semi_sync.source_enabled else None
 
 

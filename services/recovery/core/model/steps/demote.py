@@ -7,7 +7,6 @@ from datetime import timedelta
 
 from services.recovery.core.model.operations import ChangeSource, Operations, ResetReplica, StopReplica
 from services.recovery.core.model.sequences import NOT_YET_KNOWN, create_channel, remove_channels
-from services.recovery.core.model.servers.positions import find_channel
 from services.recovery.core.model.servers.replicate_from import with_tls_if_offered
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.model.steps.command import Command
@@ -26,7 +25,7 @@ class DemoteCommand(Command):
 
 def demote_step(primary: Instance, target: Instance, members: Iterable[Instance]) -> Step:
     """Return the step that configures the old primary's channel from the target, while the primary is writable."""
-    template_channel = find_channel(target, primary.key)
+    template_channel = target.channel_from(primary.key)
     assert template_channel is not None, "the candidate replicates from it"
     template_channel = with_tls_if_offered(template_channel, members)
     operations = (*_drop_left_over_operations(primary), _build_reverse_channel(primary, target.key, template_channel))

@@ -31,7 +31,7 @@ from services.recovery.core.model.servers.record import EffectKind
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.model.steps.read_only import refuse_writes
-from services.shared.topology.channel import BinlogPosition, ThreadState
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 
 UNNAMED_CLIENT: Final = "a privileged client"
@@ -78,12 +78,12 @@ class FenceCommand(Command):
         """
         assert self.step.instance is not None
         server = dry_run.server(self.step.instance)
-        is_down = server.stalled or not server.reading.last_check_valid
+        is_down = server.stalled or not server.responds
         if is_down and self.by_agent:
             return replace(self.done("its agent confirms that its process has ended, or kills it"), gone=True)
         if is_down and dry_run.fence_required:
             return self.done("policy requires it: no server is promoted unless this step or a fencing hook succeeds")
-        if server.stalled and server.reading.last_check_valid:
+        if server.stalled and server.responds:
             return FenceResult(self.step.number, StepState.FAILED, error="it cannot commit", locked_out=True)
         return super().assume(dry_run)
 
@@ -151,13 +151,7 @@ def final_fence_step(server: Instance, *, commits_wait: bool = False) -> Step:
 
 def is_held_up_by_own_commits(server: Instance) -> bool:
     """Return whether a writable server has too few semi-sync replicas, so that commits and `read_only` would hang."""
-    return server.writable and may_have_waiting_commits(server)
-
-
-def may_have_waiting_commits(server: Instance) -> bool:
-    """Return whether a server has too few semi-sync replicas, and still waits for them, also in its applier."""
-    semi_sync = server.semi_sync
-    return server.reading.last_check_valid and semi_sync.lacks_replicas and semi_sync.source_status is not False
+    return server.writable and server.may_have_waiting_commits
 
 
 def fence_operations(instance: Instance, *, commits_wait: bool = False) -> Operations:
@@ -170,7 +164,7 @@ def fence_operations(instance: Instance, *, commits_wait: bool = False) -> Opera
     """
     if dialect_of(instance).mariadb:
         refusal = RefuseAllWrites(administrators=instance.super_read_only), KillSessions()
-        is_applying = any(channel.sql_state is ThreadState.ON for channel in instance.channels)
+        is_applying = any(channel.is_applying for channel in instance.channels)
         needs_lock = not instance.super_read_only and (instance.overrides_fence or not is_applying)
         # The applier may be waiting for semi-sync replicas that have left, and `read_only` waits for the applier. So
         # if that is known, or after a failed attempt, the fence disables semi-sync. It locks out the clients first, so

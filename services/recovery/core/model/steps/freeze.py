@@ -60,7 +60,7 @@ def freeze_steps(replicas: Sequence[Instance], failed: InstanceKey) -> tuple[Ste
 
     If a replica was below a dead intermediate primary, its statements name that source. See `find_descendants`.
     """
-    return tuple(_freeze_step(replica, failed) for replica in replicas if replica.reading.last_check_valid)
+    return tuple(_freeze_step(replica, failed) for replica in replicas if replica.responds)
 
 
 def _freeze_step(replica: Instance, failed: InstanceKey) -> Step:

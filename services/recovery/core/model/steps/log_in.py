@@ -24,7 +24,6 @@ from services.recovery.core.model.operations import (
     dialect_of,
 )
 from services.recovery.core.model.sequences import get_channel_name
-from services.recovery.core.model.servers.positions import find_channel
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.model.steps.command import Command
 from services.shared.topology.instance import Instance
@@ -88,7 +87,7 @@ def _connect_operations(
 
     The replica must have a channel from `primary`. On MySQL only its IO thread stops, so the relay log is kept.
     """
-    channel = find_channel(replica, primary)
+    channel = replica.channel_from(primary)
     assert channel is not None
     name, change = get_channel_name(replica, channel), ChangeSource.of(channel, target)
     leave = StopReplica(Threads.IO, name), WaitForSource(target, channel=channel.name, timeout=_WAIT_TIMEOUT), *settings

@@ -20,7 +20,6 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.sequences import position_by_commit_times, repoint
-from services.recovery.core.model.servers.positions import find_channel
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.model.steps.applier import ApplierCommand
 from services.recovery.core.model.steps.command import StepResult
@@ -107,7 +106,7 @@ def follow_new_primary_step(primary: Instance, target: Instance, *, by_position:
 
 def set_start_position_step(primary: Instance, target: Instance) -> Step:
     """Return the step that makes an old primary without GTID start at the new primary's position."""
-    template_channel = find_channel(target, primary.key)
+    template_channel = target.channel_from(primary.key)
     channel = ReplicationChannel(
         target.key, heartbeat_period=template_channel.heartbeat_period if template_channel is not None else None
     )

@@ -8,12 +8,7 @@ from datetime import datetime, timedelta
 from services.recovery.core.model.operations import EndRescue, StartRescue
 from services.recovery.core.model.sequences import stop_and_start
 from services.recovery.core.model.servers.agents import LogOffer, get_primary_host, get_tls_profile_for_agent
-from services.recovery.core.model.servers.positions import (
-    find_channel,
-    get_executed,
-    get_failover_source,
-    with_relay_log_applied,
-)
+from services.recovery.core.model.servers.positions import get_executed, get_failover_source, with_relay_log_applied
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.command import Command, DryRun, StepResult
 from services.shared.mysql.gtid import GtidSet
@@ -78,7 +73,7 @@ def rescue_step(replica: Instance, failed: InstanceKey) -> Step:
     from the old position, and apply the same transactions again.
     """
     source = get_failover_source(replica, failed)
-    channel = find_channel(replica, source) or ReplicationChannel(source)
+    channel = replica.channel_from(source) or ReplicationChannel(source)
     own_settings = channel.settings or ChannelSettings()
     settings = ChannelSettings(
         retry_count=1,

@@ -27,7 +27,7 @@ from services.recovery.core.model.servers.positions import (
     union,
     union_all,
 )
-from services.recovery.core.model.servers.replicate_from import get_configured_delay, has_filters, rank_binlog_format
+from services.recovery.core.model.servers.replicate_from import rank_binlog_format
 from services.recovery.core.procedures.candidates.eligibility import (
     RefusedCandidate,
     check_policy,
@@ -200,18 +200,16 @@ def _is_indirect_candidate(
         return False
     source = next(replica for replica in replica_set.replicas if replica.key in indirect_replica.sources)
     refusal = refusals.get(source.key)
-    if source.promotion_rule is PromotionRule.MUST_NOT and has_filters(source) is False:
+    if source.promotion_rule is PromotionRule.MUST_NOT and source.has_filters is False:
         # A relay often has this rule, which does not prevent it from passing on its transactions.
         refusal = _find_refusal(replica_set, replace(source, promotion_rule=PromotionRule.NEUTRAL), excluded)
     is_usable = refusal is None or refusal[0].is_by_policy
-    return is_usable and not (
-        why_no_source(source) or replica_set.cluster.drift_of(source) or get_configured_delay(source)
-    )
+    return is_usable and not (why_no_source(source) or replica_set.cluster.drift_of(source) or source.configured_delay)
 
 
 def _compute_min_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     """Return the cost of a replica if it lost nothing, and every replica that can change its source followed it."""
-    failed, rule, delay = replica_set.failed, replica.promotion_rule, get_configured_delay(replica)
+    failed, rule, delay = replica_set.failed, replica.promotion_rule, replica.configured_delay
     holding, is_slow = replica_set.holdings.get(replica.key), replica_set.is_slow(replica)
     # A preferred replica may have a short delay. For any other replica, every delay counts.
     is_delayed = delay > (replica_set.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
@@ -241,7 +239,7 @@ def _compute_min_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         ties=(
             not is_same_site(replica.data_center, failed.data_center),
             (behind is None, behind or 0),
-            not (replica.log_bin and replica.log_replica_updates),
+            not replica.logs_what_it_replicates,
             replica.version_numbers,
             rank_binlog_format(replica),
             replica_set.has_errant(replica),
@@ -324,7 +322,7 @@ def _sort_by_own_cost(choice: Choice) -> list[Instance]:
         older_count = bisect_left(versions, replica.version_numbers)
         return choice.bounds[replica.key]._replace(
             commits_wait=replica.fails_writes,
-            is_alone=not replica.log_bin,
+            is_alone=not replica.has_binary_log,
             lost_count=0 if replica_set.policy.lower_replica_version_allowed else older_count,
         )
 

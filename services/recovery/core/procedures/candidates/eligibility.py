@@ -11,7 +11,7 @@ from typing import Final
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import describe_unreachable
 from services.recovery.core.model.plan import Loss, LossState, Refusal
-from services.recovery.core.model.servers.positions import estimate_lag_at_failure, find_channel, has_applied_relay_log
+from services.recovery.core.model.servers.positions import estimate_lag_at_failure, has_applied_relay_log
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.replication.readiness import (
     FailedCheck,
@@ -36,12 +36,12 @@ _BROKEN: Final[Mapping[FailedCheck | Lack, Refusal]] = {
 
 
 def why_applier_failed(replica: Instance, source: InstanceKey) -> str:
-    return applier_failure(filter(None, [find_channel(replica, source)]))
+    return applier_failure(filter(None, [replica.channel_from(source)]))
 
 
 def why_no_gtid(replica: Instance, source: InstanceKey, flavor: Flavor) -> str:
     """Return why a replica cannot change its source by GTID; empty if it can."""
-    return why_without_gtids(replica, filter(None, [find_channel(replica, source)]), flavor)
+    return why_without_gtids(replica, filter(None, [replica.channel_from(source)]), flavor)
 
 
 def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) -> RefusedCandidate | None:
@@ -52,7 +52,7 @@ def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) ->
     """
     if unreachable := describe_unreachable(replica):
         return Refusal.UNREACHABLE, f"it {unreachable}"
-    channel = find_channel(replica, source)
+    channel = replica.channel_from(source)
     reasons = readiness_of(replica, by_gtid=flavor is not None, flavor=flavor, channel=channel).reasons
     return next(((_BROKEN[reason.kind], reason.text) for reason in reasons if reason.kind in _BROKEN), None)
 
@@ -75,7 +75,7 @@ def why_no_source(replica: Instance) -> RefusedCandidate | None:
     """Return a refusal if a replica does not write replicated transactions to its binary log; otherwise None."""
     if not (reason := why_without_log(replica)):
         return None
-    return Refusal.NO_LOG_REPLICA_UPDATES if replica.log_bin else Refusal.NO_BINLOG, reason
+    return Refusal.NO_LOG_REPLICA_UPDATES if replica.has_binary_log else Refusal.NO_BINLOG, reason
 
 
 def check_policy(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:

@@ -38,7 +38,6 @@ from services.recovery.core.model.servers.positions import (
     find_own_transactions,
     get_executed,
     get_failover_source,
-    get_lag,
     get_purged,
     get_received,
     get_received_position,
@@ -51,13 +50,7 @@ from services.recovery.core.model.servers.positions import (
     union,
     union_all,
 )
-from services.recovery.core.model.servers.replicate_from import (
-    get_configured_delay,
-    has_filters,
-    list_filters,
-    rejects_row_events,
-    why_not_replicate_from,
-)
+from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.procedures.candidates.eligibility import (
     check_location,
     check_policy,
@@ -71,7 +64,7 @@ from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
 from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.drift import Drifts, Use, drift_text
-from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.instance import Instance, PromotionRule, responding
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.value import altered
@@ -139,7 +132,7 @@ class ReplicaSet:
 
     @cached_property
     def reachable(self) -> Sequence[Instance]:
-        return [replica for replica in self.replicas if replica.reading.last_check_valid]
+        return responding(self.replicas)
 
     @cached_property
     def by_gtid(self) -> bool:
@@ -164,7 +157,7 @@ class ReplicaSet:
         )
         return {
             replica.key: classify_transactions(replica, failed, uuids, single_source_gtids)
-            if replica.flavor is self.flavor
+            if replica.has_flavor(self.flavor)
             else ReplicaTransactions(None, None)
             for replica in replicas
         }
@@ -200,7 +193,7 @@ class ReplicaSet:
         return {replica.key: why for replica in self.replicas if (why := self._why_immovable(replica))}
 
     def _why_immovable(self, replica: Instance) -> str:
-        if not replica.reading.last_check_valid:
+        if not replica.responds:
             return "unreachable: " + (replica.reading.error or "its last probe failed")
         if replica.key in self.stuck:
             return "its relay log has changes that it has not applied"
@@ -244,7 +237,7 @@ class ReplicaSet:
     def is_slow(self, replica: Instance) -> bool:
         """Return whether a replica needs a long time to apply its relay log; an unknown lag counts as long."""
         source = get_failover_source(replica, self.failed.key)
-        lag = get_lag(replica, source)
+        lag = replica.lag_behind(source)
         return (lag is None or lag > self.policy.reasonable_maintenance_lag) and has_applied_relay_log(
             replica, source
         ) is False
@@ -410,7 +403,7 @@ def _waits_for_relay_log(replica_set: ReplicaSet, donor: Instance) -> bool:
 
 def _why_not_applied(replica_set: ReplicaSet, replica: Instance) -> str:
     """Return why a server that stays a replica does not apply its relay log now; empty if it does."""
-    if get_configured_delay(replica):
+    if replica.configured_delay:
         return "it is a delayed replica"
     if replica.key in replica_set.stopped:
         return STOPPED
@@ -438,7 +431,7 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
     new_drift = (drift for drift in get_drift_from_donor(donor, candidate, cluster) if drift.cause not in own_causes)
     if forbidden := drift_text(drift for drift in new_drift if drift.handling.donor is Use.NEVER):
         return forbidden
-    if has_filters(donor) and list_filters(donor) != list_filters(candidate):
+    if donor.has_filters and donor.filters != candidate.filters:
         return "its replication filters exclude some changes"
     if donor.log_filters not in ("", primary.log_filters):
         return f"its binary log omits some changes ({donor.log_filters})"
@@ -452,13 +445,13 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
     # `why_not_replicate_from` judges a permanent source. A donor's version and delay do not matter for a catch-up, so
     # they are neutralized. So is its binary log format: if the candidate rejects row events, the failover changes the
     # candidate's format for the catch-up. That operation, `SetBinlogFormat`, needs group version 0.3.
-    if cluster.group_version >= GroupVersion.V0_3 or not rejects_row_events(candidate):
+    if cluster.group_version >= GroupVersion.V0_3 or not candidate.rejects_row_events:
         donor = altered(donor, binlog_format=candidate.binlog_format)
     return why_not_replicate_from(candidate, _without_delay(altered(donor, version=candidate.version)), cluster.policy)
 
 
 def _without_delay(replica: Instance) -> Instance:
-    if not get_configured_delay(replica):
+    if not replica.configured_delay:
         return replica
     return altered(replica, channels=tuple(altered(channel, sql_delay=timedelta()) for channel in replica.channels))
 
@@ -491,8 +484,8 @@ def _why_lost(
         return "" if replica_set.is_switchover else _why_no_file_position(replica_set, replica, source)
     if diverged := why_diverged(replica_set.holdings[replica.key], ReplicaTransactions(source_gtids, None), source):
         return diverged
-    if only_relayed := find_only_in_relay_log(replica, failed, source if source.log_replica_updates else None):
-        lag, limit = get_lag(replica, failed), replica_set.policy.reasonable_maintenance_lag
+    if only_relayed := find_only_in_relay_log(replica, failed, source if source.logs_what_it_replicates else None):
+        lag, limit = replica.lag_behind(failed), replica_set.policy.reasonable_maintenance_lag
         is_late = lag is not None and lag > limit
         if why := _why_not_applied(replica_set, replica) or ("it lags too much to apply them first" if is_late else ""):
             return f"{source.key} cannot send {only_relayed}, which are only in its relay log, and {why}"
@@ -538,7 +531,7 @@ def why_diverged(replica_holding: ReplicaTransactions, source_holding: ReplicaTr
     extra_gtids = subtract(replica_holding.replicated, source_holding.everything)
     if extra_gtids:
         return f"it has transactions that {source.key} lacks: {extra_gtids}"
-    if source.channels_in_use and not source.log_replica_updates:  # It can send none of its present transactions.
+    if source.channels_in_use and not source.logs_what_it_replicates:  # It can send none of its present transactions.
         if unlogged_gtids := subtract(source_holding.everything, replica_holding.everything):
             return (
                 f"cannot replicate from {source.key}, which does not log replicated changes, such as {unlogged_gtids},"
@@ -599,11 +592,11 @@ def why_no_acknowledger(replica: Instance, primary: Instance, siblings: Iterable
         return "its semi-sync priority is 0"
     if policy.durability is Durability.STRICT_CROSS_SITE and not is_remote(replica, primary):
         return "it is not known to be in another data centre"
-    if get_configured_delay(replica):
+    if replica.configured_delay:
         return "it is a delayed replica"
     if len(replica.channels) > 1:
         return "it has several sources"
-    if has_filters(replica) and any(has_filters(other) is False for other in siblings if other.key != primary.key):
+    if replica.has_filters and any(other.has_filters is False for other in siblings if other.key != primary.key):
         return "its replication filters exclude some changes"
     if (no_source := why_no_source(replica)) is not None:
         is_banned = replica.promotion_rule is PromotionRule.MUST_NOT or policy.ignores(replica.key)

@@ -16,8 +16,7 @@ from typing import Final, NamedTuple
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT
-from services.recovery.core.model.servers.positions import find_channel, with_relay_log_applied
-from services.recovery.core.model.servers.replicate_from import get_configured_delay
+from services.recovery.core.model.servers.positions import with_relay_log_applied
 from services.recovery.core.procedures.candidates.choice import choose_candidate
 from services.recovery.core.procedures.candidates.eligibility import check_loss
 from services.recovery.core.procedures.candidates.outcome import (
@@ -28,7 +27,7 @@ from services.recovery.core.procedures.candidates.outcome import (
 )
 from services.shared.mysql.gtid import MariadbGtidSet, difference
 from services.shared.registry.durability import may_acknowledge, never_falls_back
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -79,7 +78,7 @@ def _generate_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
         return
     yield from _find_outcome_weaknesses(replica_set, usual_outcome, None)
 
-    receiving = [replica for replica in replica_set.reachable if _is_receiving_from(replica, primary.key)]
+    receiving = [replica for replica in replica_set.reachable if replica.receives_from(primary.key)]
     for replica in receiving if replica_set.by_gtid else ():
         if can_pass_on_last_write(replica_set, replica, usual_outcome):
             continue
@@ -107,7 +106,7 @@ def _generate_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
 
 def _stays_delayed(candidate: Instance) -> bool:
     """Return whether a failover would give up on a candidate: MariaDB deletes its relay log if the delay is removed."""
-    return candidate.flavor is Flavor.MARIADB and get_configured_delay(candidate) > DEFAULT_APPLY_TIMEOUT
+    return candidate.traits.discards_relay_log and candidate.configured_delay > DEFAULT_APPLY_TIMEOUT
 
 
 def _has_no_spare_acknowledger(replica_set: ReplicaSet, receiving: Sequence[Instance]) -> bool:
@@ -117,7 +116,7 @@ def _has_no_spare_acknowledger(replica_set: ReplicaSet, receiving: Sequence[Inst
         count = sum(not why_no_acknowledger(replica, primary, replica_set.replicas, cluster) for replica in receiving)
     else:
         count = (semi_sync.clients or 0) if never_falls_back(semi_sync) else 0
-    return 0 < count <= (semi_sync.wait_for_replica_count or 1)
+    return 0 < count <= semi_sync.wait_count
 
 
 def _find_outcome_weaknesses(replica_set: ReplicaSet, outcome: Outcome, ahead: Instance | None) -> Iterator[Weakness]:
@@ -135,14 +134,9 @@ def _find_outcome_weaknesses(replica_set: ReplicaSet, outcome: Outcome, ahead: I
             yield Weakness(WeaknessKind.REPLICA_LOST, replica.key, text)
 
 
-def _is_receiving_from(replica: Instance, primary: InstanceKey) -> bool:
-    channel = find_channel(replica, primary)
-    return channel is not None and channel.io_state is ThreadState.ON
-
-
 def _with_last_write(replica_set: ReplicaSet, ahead: Instance) -> ReplicaSet:
     """Return the cluster after one replica has received a further transaction, and has not applied it yet."""
-    channel = find_channel(ahead, replica_set.failed.key)
+    channel = ahead.channel_from(replica_set.failed.key)
     assert channel is not None
     received = ",".join(filter(None, (channel.received_gtid_set, _LAST_WRITE[replica_set.flavor])))
     channels = tuple(
@@ -163,9 +157,7 @@ def _without_short_backlogs(situation: Situation) -> Situation:
         return situation
     replica_set = ReplicaSet.of(situation)
     running = (replica for replica in situation.direct_replicas if replica.replicating)
-    fast_replicas = (
-        replica for replica in running if not (get_configured_delay(replica) or replica_set.is_slow(replica))
-    )
+    fast_replicas = (replica for replica in running if not (replica.configured_delay or replica_set.is_slow(replica)))
     return situation.with_readings(map(with_relay_log_applied, fast_replicas))
 
 
@@ -178,8 +170,8 @@ def _as_read_at_once(situation: Situation) -> Situation:
     connected = [
         (replica, channel)
         for replica in situation.direct_replicas
-        if replica.reading.last_check_valid and replica.flavor is situation.primary.flavor
-        if (channel := find_channel(replica, situation.failed)) and channel.io_state is ThreadState.ON
+        if replica.responds and replica.has_flavor_of(situation.primary)
+        if (channel := replica.channel_from(situation.failed)) and channel.is_receiving
     ]
     positions = dict.fromkeys(channel.read_position for _, channel in connected if channel.read_position)
     # With fewer than two distinct positions, the replicas are already level.
@@ -202,7 +194,7 @@ def _unite_received(primary: Instance, connected: Sequence[tuple[Instance, Repli
     clusters reports `0-1-90,7-5-40` for both, but only 0-1-90 has come from this primary.
     """
     received = ",".join(filter(None, (channel.received_gtid_set for _, channel in connected)))
-    if primary.flavor is not Flavor.MARIADB:
+    if not primary.traits.has_gtid_positions:
         return difference(primary.flavor, received)
     single_source = (channel.received_gtid_set for replica, channel in connected if len(replica.channels) == 1)
     own = MariadbGtidSet.parse(",".join(filter(None, (primary.served_gtid_set, *single_source))))

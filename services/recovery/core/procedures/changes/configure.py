@@ -73,7 +73,7 @@ def _list_option_file_contents(
     assert read_time is not None
     situation = Situation(context.cluster, context.primary or context.instance.key, read_time)
     for server in situation.servers:
-        if server.reading.last_check_valid and not dialect_of(server).persists_variables:
+        if server.responds and not dialect_of(server).persists_variables:
             variables = fixes.get(server.key, {})
             for name, value in variables.items():
                 if not is_permitted(name, value):

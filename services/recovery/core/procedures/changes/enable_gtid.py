@@ -34,7 +34,6 @@ from services.shared.replication.upstreams import described
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
 
 Readiness = Mapping[InstanceKey, GtidReadiness]
 
@@ -48,8 +47,8 @@ def plan_enable_cluster_gtid(context: ChangeContext) -> ChangePlan:
         for channel in _list_channels_between_members(replica, members)
         if not channel.gtid_positioning
     ]
-    is_mysql = primary.flavor is Flavor.MYSQL
-    changes_modes = is_mysql and any(member.gtid_mode != "ON" for member in members)
+    has_gtid_mode = primary.traits.has_gtid_mode
+    changes_modes = has_gtid_mode and any(member.gtid_mode != "ON" for member in members)
     if not (changes_modes or channels_by_position):
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"the cluster of {primary.key} already uses GTIDs")
     for member in members:
@@ -59,7 +58,7 @@ def plan_enable_cluster_gtid(context: ChangeContext) -> ChangePlan:
     for replica, channel in channels_by_position:
         _check_positioning(context, replica, channel)
 
-    readiness = _require_readiness(context, members) if is_mysql else {}
+    readiness = _require_readiness(context, members) if has_gtid_mode else {}
     steps = list(_observe_workload_steps(context, members, readiness))
     if context.request.check_only:
         if not steps:
@@ -69,7 +68,7 @@ def plan_enable_cluster_gtid(context: ChangeContext) -> ChangePlan:
         steps += _end_anonymous_transactions_steps(context, members, readiness)
     # Also persist the mode where it is already ON, because an operator may have set it only until the next restart.
     members_to_switch = (
-        member for member in members if is_mysql and (member.gtid_mode != "ON" or readiness[member.key].persists)
+        member for member in members if has_gtid_mode and (member.gtid_mode != "ON" or readiness[member.key].persists)
     )
     steps += (
         change_step(member, "require GTIDs", SetGtidConsistency("ON"), SetGtidMode("ON"))
@@ -93,7 +92,7 @@ def _list_members(context: ChangeContext) -> list[Instance]:
         except Refused as refused:
             remedy = "every member must take part: start it, or forget it if it is permanently gone"
             raise Refused(refused.refusal, f"{refused.reason}; {remedy}") from None
-        if member_as_known.flavor is not primary.flavor:
+        if not member_as_known.has_flavor_of(primary):
             raise Refused(
                 ChangeRefusal.NO_GTID, f"GTIDs of {member_as_known.key} and {primary.key} are of different flavors"
             )

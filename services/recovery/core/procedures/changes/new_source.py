@@ -45,13 +45,11 @@ from services.recovery.core.procedures.repoint import (
     plan_move_by_gtid,
     plan_move_by_position,
 )
-from services.recovery.core.procedures.safety.durability import is_acknowledging
 from services.shared.mysql.change_source import LATER
 from services.shared.mysql.foreign_writes import foreign_writes
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED, InstanceKey
-from services.shared.topology.server import Flavor
 
 
 def plan_relocate(context: ChangeContext) -> ChangePlan:
@@ -131,7 +129,8 @@ def plan_take_source(context: ChangeContext) -> ChangePlan:
     down_steps = _move_steps(halfway_context, source, sibling)
     _check_acknowledgements(halfway_context, upper_source.key, down_steps)
     steps = (*up_steps, *_rollback_barrier_steps(sibling, source), *down_steps)
-    if replica.flavor is Flavor.MARIADB:  # The replica would overtake a lagging source, and could not return below it.
+    # The replica would overtake a lagging source, and could not return below it.
+    if replica.traits.refuses_replica_ahead:
         steps = (
             change_step(source, f"catch up with {upper_source.key}", WaitForTransactions(upper_source.key)),
             *steps,
@@ -144,7 +143,7 @@ def _rollback_barrier_steps(replica: Instance, former_source: Instance) -> tuple
 
     MariaDB would refuse the returning replica if it were ahead.
     """
-    if replica.flavor is not Flavor.MARIADB:
+    if not replica.traits.refuses_replica_ahead:
         return ()
     catch_up, await_replication = WaitForTransactions(replica.key), WaitForReplication(replica.sources[0])
     return (
@@ -171,7 +170,7 @@ def _choose_intermediate(
     context: ChangeContext, source: Instance, replicas: Sequence[Instance]
 ) -> tuple[Instance, Mapping[InstanceKey, str]]:
     """Return the replica that becomes the source of the others, and the reason for each replica that must stay."""
-    is_alive = source.reading.last_check_valid
+    is_alive = source.responds
     choice = choose_source(source, replicas, context.cluster)
     refusals = []
     best_key = choice.best and choice.best.candidate.key
@@ -180,7 +179,7 @@ def _choose_intermediate(
             refusals.append(f"{replica.key}: {choice.refusals[replica.key][1]}")
         elif choice.replica_set.holdings[replica.key].errant:
             refusals.append(f"{replica.key}: its errant transactions would spread")
-        elif not (replica.replicating if is_alive else replica.channels[0].sql_state is ThreadState.ON):
+        elif not (replica.replicating if is_alive else replica.channels[0].is_applying):
             refusals.append(f"{replica.key}: it does not replicate")
         else:
             # A replica that is ahead stays below a dead source, where a failover finds its transactions.
@@ -197,11 +196,11 @@ def _check_acknowledgements(context: ChangeContext, key: InstanceKey, steps: Seq
     if source is None or not (source.writable and source.semi_sync.source_enabled):
         return
     acknowledgers_before = {
-        replica.key for replica in context.snapshot.direct_replicas(source.key) if is_acknowledging(replica)
+        replica.key for replica in context.snapshot.direct_replicas(source.key) if replica.is_acknowledging
     }
     # Of the steps of a move, only the re-point has a `source`.
     acknowledgers_after = acknowledgers_before - {step.instance for step in steps if step.source}
-    needed_count = source.semi_sync.wait_for_replica_count or 1
+    needed_count = source.semi_sync.wait_count
     if len(acknowledgers_after) < needed_count <= len(acknowledgers_before):
         raise Refused(
             ChangeRefusal.TOO_FEW_ACKNOWLEDGE,

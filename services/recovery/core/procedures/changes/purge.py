@@ -61,7 +61,7 @@ def _require_listed_logs(context: ChangeContext) -> Instance:
         server = context.instance
     except Refused as refused:
         raise Refused(refused.refusal, f"{refused.reason}; {ON_FULL_DISK}") from None
-    if server.log_bin is False:
+    if server.lacks_binary_log:
         raise Refused(ChangeRefusal.UNSUPPORTED, f"{server.key} has no binary logs")
     if not context.details.binary_logs:
         raise Refused(ChangeRefusal.UNSUPPORTED, f"{server.key} does not list its binary logs; {ON_FULL_DISK}")

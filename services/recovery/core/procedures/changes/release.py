@@ -67,7 +67,7 @@ def undo_settings_operations(server: Instance, *, stays_read_only: bool) -> list
         stays_read_only: The server must still start read-only, as a replica does.
     """
     operations, semi_sync = list[Operation](), server.semi_sync
-    if not server.reading.last_check_valid:
+    if not server.responds:
         return operations
     if _has_no_timeout(server):
         operations.append(SetSemiSync(timeout=STOCK_TIMEOUT))
@@ -85,7 +85,7 @@ def undo_settings_operations(server: Instance, *, stays_read_only: bool) -> list
 
 def undo_option_file_operations(cluster: Cluster, server: Instance, *, stays_read_only: bool) -> list[Operation]:
     """Return the operation that removes the same settings from the option file of a server's agent, if it has any."""
-    if not server.reading.last_check_valid or (file := get_writable_option_file(cluster, server)) is None:
+    if not server.responds or (file := get_writable_option_file(cluster, server)) is None:
         return []
     kept_options = unmanaged(file.options)
     if stays_read_only and "read_only" in file.options:
@@ -106,7 +106,7 @@ def describe_option_file(server: Instance, *, is_undone: bool) -> str:
 def describe_remaining_settings(server: Instance, *, stays_read_only: bool, is_undone: bool) -> Iterator[str]:
     """Yield messages about the settings that a server keeps. `server` was read before any setting was undone."""
     key, dialect = server.key, dialect_of(server)
-    if not server.reading.last_check_valid:
+    if not server.responds:
         yield f"{key} was not read, and may keep settings of primacy: see docs/how-to/nodes.md before you use it again"
         return
     starts_read_only = any(_get_persisted_options(server).get(name) == "ON" for name in _READ_ONLY_VARIABLES)

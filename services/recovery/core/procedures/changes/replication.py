@@ -32,11 +32,10 @@ from services.recovery.core.procedures.repoint import (
     check_move_by_gtid,
     check_server_id,
 )
-from services.recovery.core.procedures.safety.durability import is_acknowledging
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.procedures.upstream import renew_password_operations
 from services.shared.mysql.change_source import LATER
-from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
+from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import DETACHED
 from services.shared.topology.role import Role
@@ -50,7 +49,7 @@ def plan_start(context: ChangeContext) -> ChangePlan:
     if channel in replica.upstreams and channel.io_errno in ACCOUNT_ERRORS:
         return plan_restart(context)
     start = _start_channel_step(context, replica, channel)
-    if channel.io_state is ThreadState.CONNECTING and not why_not_reconnect(replica, channel.source):
+    if channel.is_connecting and not why_not_reconnect(replica, channel.source):
         # START REPLICA does not wake a thread that waits for its next attempt, by default for a minute.
         start = replace(
             start, operations=(StopReplica(Threads.IO, get_channel_name(replica, channel)), *start.operations)
@@ -66,7 +65,7 @@ def _start_channel_step(context: ChangeContext, replica: Instance, channel: Repl
     """
     check_server_id(context.snapshot, replica, channel.source)
     source = context.cluster.snapshot.at(channel.source)
-    if source is None or not source.reading.has_failed or ThreadState.OFF not in (channel.io_state, channel.sql_state):
+    if source is None or not source.reading.has_failed or not channel.has_stopped_thread:
         return start_step(replica, channel, context.request.timeout)
     start = StartReplica(channel=get_channel_name(replica, channel))
     return change_step(replica, f"start replication, although {source.key} does not respond", start)
@@ -90,10 +89,9 @@ def plan_stop(context: ChangeContext) -> ChangePlan:
     """Plan to stop both threads of a replica, at once, or after the relay log is applied."""
     replica = context.instance
     channel = context.get_channel(replica)
-    is_stopped = (channel.io_state, channel.sql_state) == (ThreadState.OFF, ThreadState.OFF)
-    if is_stopped and not _would_be_started(context, replica, channel):
+    if channel.is_stopped and not _would_be_started(context, replica, channel):
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"both replication threads of {replica.key} are already stopped")
-    if is_stopped or not context.request.nicely:
+    if channel.is_stopped or not context.request.nicely:
         return context.plan((stop_step(replica, channel),))
     if channel.sql_delay:
         raise Refused(
@@ -167,7 +165,7 @@ def plan_skip(context: ChangeContext) -> ChangePlan:
     """
     replica = context.instance
     channel = context.get_channel(replica)
-    if channel.sql_state is ThreadState.ON or not channel.sql_errno:
+    if not channel.has_applier_failed:
         raise Refused(ChangeRefusal.NOT_FAILED, f"the applier of {replica.key} did not stop with an error")
     if channel.gtid_positioning and not dialect_of(replica).mariadb:
         gtid = context.details.failed_transaction
@@ -208,7 +206,7 @@ def plan_delay(context: ChangeContext) -> ChangePlan:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"the delay of {replica.key} is already {delay.total_seconds():g} s")
     check_channel_settings(replica, channel)
     is_mariadb = dialect_of(replica).mariadb
-    if not is_mariadb and channel.io_state is ThreadState.OFF:
+    if not is_mariadb and channel.is_receiver_stopped:
         raise Refused(
             ChangeRefusal.NOT_A_REPLICA,
             f"the IO thread of {replica.key} is stopped: its relay logs would be deleted; start replication first",
@@ -286,8 +284,8 @@ def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
 
 
 def _source_side_step(context: ChangeContext, instance: Instance, enabled: bool) -> Step:
-    needed_count = instance.semi_sync.wait_for_replica_count or 1
-    acknowledgers = [replica for replica in context.snapshot.direct_replicas(instance.key) if is_acknowledging(replica)]
+    needed_count = instance.semi_sync.wait_count
+    acknowledgers = [replica for replica in context.snapshot.direct_replicas(instance.key) if replica.is_acknowledging]
     if enabled and len(acknowledgers) < needed_count:
         raise Refused(
             ChangeRefusal.TOO_FEW_ACKNOWLEDGE,
@@ -302,11 +300,11 @@ def _replica_side_step(context: ChangeContext, instance: Instance, enabled: bool
     for source in (context.snapshot.instances.get(key) for key in instance.sources):
         if enabled or source is None or not source.semi_sync.source_enabled:
             continue
-        needed_count = source.semi_sync.wait_for_replica_count or 1
+        needed_count = source.semi_sync.wait_count
         other_acknowledgers = [
             replica
             for replica in context.snapshot.direct_replicas(source.key)
-            if replica.key != instance.key and is_acknowledging(replica)
+            if replica.key != instance.key and replica.is_acknowledging
         ]
         if len(other_acknowledgers) < needed_count:
             raise Refused(
@@ -321,4 +319,4 @@ def _replica_side_step(context: ChangeContext, instance: Instance, enabled: bool
 
 def was_running(channel: ReplicationChannel) -> bool:
     """Return whether a channel was replicating: one of its threads is running or connecting."""
-    return ThreadState.ON in (channel.io_state, channel.sql_state) or channel.io_state is ThreadState.CONNECTING
+    return channel.is_receiving or channel.is_applying or channel.is_connecting

@@ -12,7 +12,6 @@ from dataclasses import replace
 from functools import reduce
 from uuid import UUID
 
-from services.recovery.core.model.cluster.member import is_receiving
 from services.recovery.core.model.cluster.situation import Situation, as_unreachable, instance_of
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery, RecoveryOptions
@@ -29,7 +28,7 @@ from services.recovery.core.procedures.planning import plan_recovery
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.safety.no_avoidable_loss import find_abandoned
 from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, SideEffects
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
 
 
@@ -97,9 +96,9 @@ def _is_still_shutting_down(situation: Situation) -> bool:
     Its agent can neither fence it nor read its binary log yet. A failover that relied on the agent would stop the IO
     threads, which then cannot reconnect, before the heartbeat that proves that they have received everything.
     """
-    replicas = (replica for replica in situation.direct_replicas if replica.reading.last_check_valid)
+    replicas = responding(situation.direct_replicas)
     return situation.primary.reading.shutting_down and any(
-        is_receiving(replica, situation.failed) for replica in replicas
+        replica.receives_from(situation.failed) for replica in replicas
     )
 
 

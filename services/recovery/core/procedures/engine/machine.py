@@ -346,18 +346,15 @@ class RecoveryMachine:
         sources = (source for source in run.server(step.instance).sources if source in run.snapshot.instances)
         members |= {server.key: server for server in run.servers(sources if everything else ())}
         for member in members.values():
-            read_time, discovered_reading = (
-                run.read_times.get(member.key),
-                instance_of(run.snapshot, member.key).reading,
-            )
+            read_time, discovered = run.read_times.get(member.key), instance_of(run.snapshot, member.key)
             if not member.reading.has_failed:
                 is_due = everything or read_time is None or run.now - read_time > _MAX_READING_AGE
             elif read_time is None:  # Only discovery has failed to read it.
-                is_old = run.now - (discovered_reading.last_checked_time or run.now) > _MAX_READING_AGE
-                is_due = is_old and discovered_reading.error_number == errno.ECONNREFUSED
+                is_old = run.now - (discovered.reading.last_checked_time or run.now) > _MAX_READING_AGE
+                is_due = is_old and discovered.reading.error_number == errno.ECONNREFUSED
             else:  # This recovery has failed to read it.
-                seen_time = discovered_reading.last_seen_time
-                is_due = discovered_reading.last_check_valid and bool(seen_time and seen_time > read_time)
+                seen_time = discovered.reading.last_seen_time
+                is_due = discovered.responds and bool(seen_time and seen_time > read_time)
             if is_due:
                 due_servers.append(member)
         return due_servers

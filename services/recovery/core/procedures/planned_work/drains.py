@@ -25,8 +25,7 @@ from services.recovery.core.model.cluster.situation import Situation, describe_u
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.planned_work import DrainedServer
-from services.recovery.core.model.servers.positions import get_executed, get_lag, get_received, subtract_if_known
-from services.recovery.core.model.servers.replicate_from import has_filters
+from services.recovery.core.model.servers.positions import get_executed, get_received, subtract_if_known
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.candidates.outcome import why_no_acknowledger
 from services.recovery.core.procedures.planned_work.moves import (
@@ -47,7 +46,6 @@ from services.recovery.core.procedures.safety.durability import (
     drain_suspends_stored_wait,
     get_enforced_durability,
     has_restarted_or_changed_role,
-    is_acknowledging,
     is_only_replica_drained,
 )
 from services.recovery.core.procedures.safety.startup_options import build_required_options, describe_needed_lines
@@ -57,12 +55,11 @@ from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, value_text
-from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
+from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 DEFAULT_DOWNTIME: Final = timedelta(hours=12)
 _MIN_EXTENSION: Final = timedelta(minutes=10)
@@ -146,7 +143,7 @@ def plan_drain(context: JobContext, keys: Collection[InstanceKey], successor: In
     for server in map(context.server, keys):
         if server.key == primary.key:
             effects.append(f"a switchover replaces {primary.key} with {_choose_successor(context, leaving, successor)}")
-        elif server.reading.last_check_valid and (shortage := _why_too_few_acknowledgers(context, primary, leaving)):
+        elif server.responds and (shortage := _why_too_few_acknowledgers(context, primary, leaving)):
             raise WorkRefused(f"{server.key} cannot be drained: {shortage}")
         effects += (f"{replica.key} gets another source" for replica in _list_dependent_replicas(context, server, keys))
         effects += (f"{server.key} is out of service", *_warn_of_data_at_risk(context, server))
@@ -174,8 +171,7 @@ def _warn_of_data_at_risk(context: JobContext, server: Instance) -> Iterator[str
     key, primary = server.key, context.primary
     if instance_of(context.discovered, key).errant_gtid_set or context.role_of(server) is Role.DIVERGED:
         yield f"warning: {key} has transactions that the primary lacks; {advised.export_errant(key).text} saves them"
-    # In the format MIXED, MySQL 8 does not log temporary tables.
-    is_mixed = primary.binlog_format == "MIXED" and primary.flavor is Flavor.MARIADB
+    is_mixed = primary.binlog_format == "MIXED" and primary.traits.logs_temporary_tables_in_mixed
     if key != primary.key and (is_mixed or primary.binlog_format == "STATEMENT"):
         yield (
             f"warning: with binlog_format = {primary.binlog_format}, a restart loses replicated temporary tables;"
@@ -195,12 +191,12 @@ def _list_dependent_replicas(context: JobContext, server: Instance, leaving: Col
     """Return the replicas in service that depend on a server other than the primary."""
     excluded = {context.primary.key, *context.cluster.drained, *leaving}
     replicas = context.situation.snapshot.direct_replicas(server.key) if server.key != context.primary.key else ()
-    return [replica for replica in replicas if replica.key not in excluded and replica.reading.last_check_valid]
+    return [replica for replica in replicas if replica.key not in excluded and replica.responds]
 
 
 def _find_source_in_service(context: JobContext, server: Instance) -> InstanceKey:
     sources = (context.server(source) for source in server.sources if context.drain_of(source) is None)
-    return next((source.key for source in sources if source.reading.last_check_valid), context.primary.key)
+    return next((source.key for source in sources if source.responds), context.primary.key)
 
 
 def _switch_primary_over(context: JobContext, entry: DrainedServer, options: DrainOptions) -> Move:
@@ -251,17 +247,15 @@ def _why_too_few_acknowledgers(context: JobContext, primary: Instance, leaving: 
         context.primary.semi_sync,
         get_enforced_durability(context.situation),
     )
-    replicas, needed_count = situation.direct_replicas, semi_sync.wait_for_replica_count or 1
-    acknowledgers = [replica for replica in replicas if is_acknowledging(replica)]
+    replicas, needed_count = situation.direct_replicas, semi_sync.wait_count
+    acknowledgers = [replica for replica in replicas if replica.is_acknowledging]
     if durability is None:
         needed_count = min(needed_count, len(acknowledgers)) if semi_sync.source_enabled else 0
     else:
         needed_count = 0 if durability is Durability.ASYNC else needed_count
         if primary.key != context.primary.key:  # The switchover decides which replicas acknowledge.
             acknowledgers = list(filter(situation.is_stopped_for_backup, acknowledgers))  # These keep acknowledging.
-            acknowledgers += [
-                replica for replica in replicas if replica.reading.last_check_valid and replica.replicating
-            ]
+            acknowledgers += [replica for replica in replicas if replica.is_replicating]
         acknowledgers = [
             replica
             for replica in acknowledgers
@@ -306,13 +300,13 @@ def _wait_until_unused(context: JobContext, drains: Sequence[DrainedServer]) -> 
     situation, primary = context.situation, context.primary
     for entry in drains:
         server = context.server(entry.endpoint)
-        if server.reading.last_check_valid:
+        if server.responds:
             if not situation.cluster.is_serving(primary):
                 yield Waiting(f"the primary {primary.key} takes no writes, so {server.key} may be needed")
             if shortage := _why_too_few_acknowledgers(context, primary, situation.cluster.drained):
                 yield Waiting(f"{server.key} is needed: {shortage}")
             is_listed = situation.policy.is_strict and server.key in situation.cluster.acknowledgers
-            is_awaited = (is_acknowledging(server) or is_listed) and not _is_wait_disabled_on_purpose(context)
+            is_awaited = (server.is_acknowledging or is_listed) and not _is_wait_disabled_on_purpose(context)
             if get_enforced_durability(situation) and _is_reconciled(context, server) and is_awaited:
                 yield Waiting(f"{server.key} still acknowledges commits")
             if (
@@ -337,7 +331,7 @@ def _is_wait_disabled_on_purpose(context: JobContext) -> bool:
 def _close_sessions(context: JobContext, entry: DrainedServer) -> Move | None:
     """Return the next move until the sessions of a drained server were closed once. A router cannot move a session."""
     server, attempt = context.server(entry.endpoint), context.ended(entry.recovery_id)
-    if entry.clients_left or entry.joining or not server.reading.last_check_valid:
+    if entry.clients_left or entry.joining or not server.responds:
         return None
     finished_work = context.work.with_drained(replace(entry, clients_left=True))
     if not context.may_change(server.key):
@@ -459,13 +453,13 @@ def _restore_replication(context: JobContext, server: Instance, owner: str) -> M
             raise WorkRefused(
                 f"{key} stays drained, because an operator has stopped its replication: start that, or add --force"
             )
-        if channel.io_state is ThreadState.OFF and channel.sql_state is ThreadState.OFF and not channel.io_errno:
+        if channel.is_stopped and not channel.io_errno:
             request = ChangeRequest(ChangeKind.START_REPLICATION, key, channel=channel.name, owner=owner)
             return Change(request, f"replication was started on {key}")
         if not channel.replicating:
             return Waiting(f"{key} does not replicate from {channel.source}")
         if not _has_caught_up(context, server, channel):
-            lag = get_lag(server, channel.source)
+            lag = server.lag_behind(channel.source)
             return Waiting(f"{key} is catching up" + (f", {lag.total_seconds():.0f} s behind" if lag else ""))
     return None
 
@@ -480,12 +474,12 @@ def _has_caught_up(context: JobContext, replica: Instance, channel: ReplicationC
     The lag alone does not show that, because it omits transactions that the replica has not received. A delayed
     replica must only have received that position. With filters or without GTID, file positions are compared.
     """
-    mark, lag = context.marks.get(channel.source), get_lag(replica, channel.source)
+    mark, lag = context.marks.get(channel.source), replica.lag_behind(channel.source)
     if not channel.sql_delay and (lag is None or lag > _MAX_CAUGHT_UP_LAG):
         return False
     if mark is None:  # A source outside the cluster is not read.
         return context.server(channel.source).cluster_id != context.record.cluster_id
-    if channel.gtid_positioning and not has_filters(replica):
+    if channel.gtid_positioning and not replica.has_filters:
         source_gtids, replica_gtids = (
             get_executed(mark),
             get_received(replica, channel.source) if channel.sql_delay else get_executed(replica),
@@ -500,8 +494,8 @@ def wait_for_acknowledgers(context: JobContext) -> Waiting | None:
     for replica in context.situation.direct_replicas:
         goal = choose_semi_sync(context.situation, context.primary, replica)
         is_due = goal is not None and goal.replica and replica.key not in context.cluster.drained
-        is_running = replica.reading.last_check_valid and replica.replicating
-        if is_due and is_running and _is_reconciled(context, replica) and not is_acknowledging(replica):
+        is_running = replica.is_replicating
+        if is_due and is_running and _is_reconciled(context, replica) and not replica.is_acknowledging:
             return Waiting(f"{replica.key} does not acknowledge commits yet")
     return _wait_for_durability(context)
 
@@ -509,7 +503,7 @@ def wait_for_acknowledgers(context: JobContext) -> Waiting | None:
 def _wait_for_durability(context: JobContext) -> Waiting | None:
     """Return a wait until a primary that has committed alone uses semi-sync again, and analysis reports that."""
     primary, durability = context.primary, get_enforced_durability(context.situation)
-    if len(find_replicas_in_service(context.situation)) < (primary.semi_sync.wait_for_replica_count or 1):
+    if len(find_replicas_in_service(context.situation)) < primary.semi_sync.wait_count:
         return None
     is_due = (
         context.cluster.is_degraded or not primary.semi_sync.source_enabled
@@ -532,7 +526,7 @@ def _can_restore_stored_wait(situation: Situation) -> bool:
     goal = choose_semi_sync(situation, primary, primary)
     if goal is None or not goal.source or primary.semi_sync.source_enabled is not False:
         return False
-    has_enough = sum(map(is_acknowledging, situation.direct_replicas)) >= (goal.replica_count or 1)
+    has_enough = sum(replica.is_acknowledging for replica in situation.direct_replicas) >= (goal.replica_count or 1)
     return has_enough and has_restarted_or_changed_role(situation, primary)
 
 
@@ -542,9 +536,9 @@ def _can_restore_stored_wait(situation: Situation) -> bool:
 def require_source(situation: Situation) -> None:
     """Refuse to add a server to a primary that could not send it the transactions after the copy."""
     primary = situation.primary
-    if not primary.reading.last_check_valid:
+    if not primary.responds:
         raise WorkRefused(f"the primary {primary.key} does not respond")
-    if primary.log_bin is False:
+    if primary.lacks_binary_log:
         options = {"log_bin": "binlog"}
         if not dialect_of(primary).persists_variables:
             options = build_required_options(situation, primary)
@@ -600,7 +594,7 @@ def require_single_server(situation: Situation) -> Instance:
 def is_in_service(context: JobContext, endpoint: InstanceKey) -> bool:
     """Return whether a server that is to be added is already in service. Refuse a member that is out of service."""
     server, entry = context.server(endpoint), context.drain_of(endpoint)
-    is_member = server.cluster_id == context.record.cluster_id and server.reading.last_check_valid
+    is_member = server.cluster_id == context.record.cluster_id and server.responds
     if not is_member or (entry is not None and entry.joining) or context.role_of(server) is Role.COPYING:
         return False
     if entry is None and (server.replicating or server.key == context.primary.key):
@@ -646,7 +640,7 @@ def detach_server(context: JobContext, endpoint: InstanceKey, options: DrainOpti
     if move := drain_servers(context, [endpoint], options):
         return move
     server = context.server(endpoint)
-    for channel in server.channels if server.reading.last_check_valid else ():
+    for channel in server.channels if server.responds else ():
         if context.server(channel.source).cluster_id == context.record.cluster_id:
             request = ChangeRequest(ChangeKind.RESET_REPLICA, server.key, channel=channel.name, owner=options.owner)
             return Change(replace(request, reason=options.reason), f"{server.key} no longer replicates")

@@ -89,7 +89,7 @@ class JobContext:
 
     def wait_for_injection(self, replica: Instance) -> Waiting | None:
         """Return a wait while a MySQL replica has errant transactions that primacy may inject, as after a restart."""
-        is_read = replica.reading.last_check_valid and self.primary.reading.last_check_valid
+        is_read = replica.responds and self.primary.responds
         if not (is_read and self._is_reconciled_replica(replica)):
             return None
         replica_gtids, primary_gtids, discovered_replica = (

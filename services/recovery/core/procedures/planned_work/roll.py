@@ -97,7 +97,7 @@ def advance_roll(context: JobContext, options: RollOptions) -> Move | None:
 def _warn_if_not_restarted(context: JobContext, endpoint: InstanceKey) -> tuple[str, ...]:
     """Warn if the work has ended without a restart. A later restart would overlap the next drain."""
     server, entry = context.server(endpoint), context.drain_of(endpoint)
-    if entry is None or not server.reading.last_check_valid or server.process != entry.process:
+    if entry is None or not server.responds or server.process != entry.process:
         return ()
     return (f"warning: {endpoint} has not restarted; if your command restarts it later, use --await-restart",)
 
@@ -122,7 +122,7 @@ def _check_finished_servers(context: JobContext, remaining: Sequence[Instance], 
     """
     assert context.work.roll is not None
     for server in map(context.server, context.work.roll.finished):
-        if server.reading.last_check_valid and server.cluster_id == context.record.cluster_id:
+        if server.responds and server.cluster_id == context.record.cluster_id:
             move = upgrades.require_logins(context, server, "no further server is drained")
             if move := move or upgrades.require_options(context, server, remaining, options.ignored_options):
                 return move
@@ -134,7 +134,7 @@ def _wait_for_soak(context: JobContext, roll: Roll, duration: timedelta) -> Move
     if not duration or roll.return_time is None:
         return None
     server, end_time = context.server(roll.finished[-1]), roll.return_time + duration
-    if server.reading.last_check_valid and server.process != roll.process:
+    if server.responds and server.process != roll.process:
         work = replace(context.work, roll=replace(roll, return_time=context.now, process=server.process))
         refusal = f"{server.key} has restarted during its soak: read its error log, then repeat the roll"
         return Store(work, refusal=refusal)
@@ -184,7 +184,8 @@ def _assume_new_binary_logs(context: JobContext, keys: Sequence[InstanceKey]) ->
         replace(server, log_bin=True, log_replica_updates=True)
         for server in map(context.server, keys)
         if server.key != context.primary.key and (file := get_writable_option_file(context.cluster, server)) is not None
-        if file.is_pending_restart("log_slave_updates") and (server.log_bin or file.is_pending_restart("log_bin"))
+        if file.is_pending_restart("log_slave_updates")
+        and (server.has_binary_log or file.is_pending_restart("log_bin"))
     ]
     return replace(context, situation=context.situation.with_readings(restarted)) if restarted else context
 
@@ -203,7 +204,7 @@ def _warn_of_blocked_failover(context: JobContext) -> list[str]:
 
 def _is_excused(context: JobContext, server: Instance) -> bool:
     """Return whether a roll leaves out a replica: it is drained, or it is in a downtime and does not replicate."""
-    is_down = server.downtime is not None and not (server.reading.last_check_valid and server.replicating)
+    is_down = server.downtime is not None and not server.is_replicating
     return server.key != context.primary.key and (is_down or context.drain_of(server.key) is not None)
 
 
@@ -223,7 +224,7 @@ def _require_health(context: JobContext) -> Waiting | None:
     responding = {
         str(server.key)
         for server in context.situation.servers
-        if server.reading.last_check_valid and instance_of(context.discovered, server.key).reading.last_check_valid
+        if server.responds and instance_of(context.discovered, server.key).responds
     }
     for problem in problems:  # Analysis reviews the conditions once a second, so all of them may predate this return.
         if problem.reason == FindingKind.SERVER_DOWN.code and problem.instance in responding:
@@ -232,7 +233,7 @@ def _require_health(context: JobContext) -> Waiting | None:
         if not problem.pending:
             raise WorkRefused(f"no further server is drained, because {problem.evidence}; {problem.advice.text}")
     for server in context.situation.servers:  # A backup raises no alarm, but a restart would end it.
-        if server.reading.last_check_valid and not server.downtime and context.situation.is_stopped_for_backup(server):
+        if server.responds and not server.downtime and context.situation.is_stopped_for_backup(server):
             evidence = f"the SQL thread of {server.key} is stopped, as for a backup"
             raise WorkRefused(f"no further server is drained, because {evidence}; try again when that thread runs")
     if not context.conditions:

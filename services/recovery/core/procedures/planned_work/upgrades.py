@@ -43,7 +43,7 @@ def inspect_servers(context: JobContext, servers: Sequence[Instance]) -> Inspect
 def require_logins(context: JobContext, server: Instance, outcome: str) -> Inspect | Waiting | None:
     """Refuse if accounts of the primary cannot log in to a server of a newer series. `outcome` starts the message."""
     primary = context.primary
-    if server.key == primary.key or not primary.reading.last_check_valid:
+    if server.key == primary.key or not primary.responds:
         return None
     if move := inspect_servers(context, [server, primary]):
         return move
@@ -124,9 +124,9 @@ def has_older_release(server: Instance, other: Instance) -> bool:
 
     Even a patch release can remove options.
     """
-    are_read = server.reading.last_check_valid and other.reading.last_check_valid
+    are_read = server.responds and other.responds
     # An unknown version is parsed as `()`, which must not count as older.
-    return are_read and server.flavor is other.flavor and () < _parse_release(server) < _parse_release(other)
+    return are_read and server.has_flavor_of(other) and () < _parse_release(server) < _parse_release(other)
 
 
 def _parse_release(server: Instance) -> tuple[int, ...]:

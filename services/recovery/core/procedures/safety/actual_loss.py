@@ -8,37 +8,20 @@ from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core.model.cluster.cluster import Cluster
-from services.recovery.core.model.plan import (
-    ExtraTransactions,
-    Loss,
-    LossState,
-)
+from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.servers.positions import (
-    make_empty_set,
-)
+from services.recovery.core.model.servers.positions import make_empty_set
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.model.steps.fence import FenceResult
-from services.recovery.core.procedures.safety.loss import (
-    why_incomparable,
-)
-from services.recovery.core.procedures.safety.loss_bounds import (
-    ANONYMOUS,
-    flushes_each_commit,
-)
+from services.recovery.core.procedures.safety.loss import why_incomparable
+from services.recovery.core.procedures.safety.loss_bounds import ANONYMOUS
 from services.recovery.core.procedures.safety.unacknowledged import (
     NO_KILL_ASSUMED,
     build_history,
     classify_errant,
     is_same_classification,
 )
-from services.shared.mysql.extra_transactions import (
-    Has,
-    Unknown,
-    compare,
-    is_within,
-    lost_own,
-)
+from services.shared.mysql.extra_transactions import Has, Unknown, compare, is_within, lost_own
 from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
@@ -75,7 +58,7 @@ def measure_actual_loss(
     )
     if fence.still_written:
         state, proof = LossState.UNKNOWN, "some accounts can still write to the former primary"
-    elif former.settings is not None and not flushes_each_commit(former):
+    elif former.settings is not None and not former.flushes_each_commit:
         state, proof = LossState.UNKNOWN, "the former primary does not flush each commit, and may have lost some"
     elif former.allows_anonymous:
         state, proof = LossState.UNKNOWN, ANONYMOUS

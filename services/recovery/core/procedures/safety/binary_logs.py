@@ -40,7 +40,6 @@ from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 LOW_PERCENT: Final = 20
 """With less free space, the policy purges. It acts early, because a purge hangs on a full disk."""
@@ -159,7 +158,7 @@ def _find_needs_of_discovered(
             continue
         if channel is not None and (not channel.gtid_positioning or server.allows_anonymous):
             count = _count_by_position(channel, logs)
-        elif other.flavor not in (None, server.flavor):
+        elif other.flavor is not None and not other.has_flavor_of(server):
             continue  # It could never follow this server by GTID.
         elif channel is None and other.group is not None and other.group.is_wsrep:
             continue  # Galera does not replicate through binary logs.
@@ -192,7 +191,7 @@ def _find_needs_of_other_histories(cluster: Cluster, server: Instance, logs: Seq
             continue
         if not cluster.is_comparable(server) and cluster.role_of(server.key) is not Role.PRIMARY:
             yield Need(other.key, 0, "may have other transactions under the same GTIDs")
-        elif server.flavor is other.flavor is Flavor.MARIADB and other.group is None and logs:
+        elif server.traits.has_gtid_positions and other.has_flavor_of(server) and other.group is None and logs:
             count = _count_shared_logs(cluster, server, other, logs)
             yield Need(other.key, count, _LACKS_TRANSACTIONS, may_give_up=role is Role.RIVAL and not _is_working(other))
 
@@ -232,7 +231,7 @@ def _find_foreign_gtids(cluster: Cluster, server: Instance) -> GtidSet | None:
 
 
 def _is_working(server: Instance) -> bool:
-    return server.reading.last_check_valid and (server.replicating or server.writable)
+    return server.responds and (server.replicating or server.writable)
 
 
 def _find_needs_of_undiscovered(cluster: Cluster, server: Instance) -> Iterator[Need]:
@@ -306,7 +305,7 @@ def _is_stranded(cluster: Cluster, server: Instance, member: Member | None, purg
     primary = cluster.primary.instance if cluster.primary is not None else None
     is_given_up = member is not None and member.record.is_given_up
     # A responding server can be stranded only if it does not replicate, and an unreachable one only if it was given up.
-    if primary is None or not (not server.replicating if server.reading.last_check_valid else is_given_up):
+    if primary is None or not (not server.replicating if server.responds else is_given_up):
         return False
     # Purged errant transactions do not count: every other member lacks them.
     purged_gtids, applied = intersect_if_known(purged, get_executed(primary)), _get_applied_gtids(server, member)
@@ -323,7 +322,7 @@ def _describe_need(cluster: Cluster, server: Instance) -> str:
     role = cluster.role_of(server.key)
     if role is Role.COPYING:
         return "is being rebuilt"
-    if not server.reading.last_check_valid:
+    if not server.responds:
         return "does not respond"
     if role is Role.PRIMARY or server.writable:
         return _LACKS_TRANSACTIONS

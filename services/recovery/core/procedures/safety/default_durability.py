@@ -15,13 +15,12 @@ from typing import Final
 from services.recovery.core.model import advised
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import SetSemiSync, TimeCommits, dialect_of
-from services.recovery.core.model.servers.positions import uses_file_position
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.procedures.candidates.outcome import why_no_acknowledger
-from services.recovery.core.procedures.safety.durability import STOCK_TIMEOUT, is_acknowledging, why_unsupported
+from services.recovery.core.procedures.safety.durability import STOCK_TIMEOUT, why_unsupported
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.privileges import Task
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, responding
 
 MAX_COMMIT_WAIT: Final = timedelta(milliseconds=5)
 """The most that the default adds to a commit. With a replica 50 ms away, one hot row takes 17 commits a second."""
@@ -51,9 +50,9 @@ def find_obstacle(situation: Situation) -> Obstacle | None:
         if () < server.version_numbers < _FIRST_SAFE_VERSION:  # An unknown version is the empty tuple.
             cause = f"{server.key} runs MySQL {server.version}, whose semi-sync can stall for minutes (bug 89370)"
             return Obstacle(cause, by_hand(f"upgrade {server.key}"))
-    running = [replica for replica in replicas if replica.reading.last_check_valid]
-    running = [replica for replica in running if replica.replicating or is_acknowledging(replica)]
-    if primary.allows_anonymous or any(uses_file_position(replica, primary.key) for replica in running):
+    running = responding(replicas)
+    running = [replica for replica in running if replica.replicating or replica.is_acknowledging]
+    if primary.allows_anonymous or any(replica.uses_file_position(primary.key) for replica in running):
         name = situation.snapshot.scope_argument(situation.cluster_id)
         return Obstacle("replication does not use GTIDs", Advice.of(advised.enable_gtid(name).that("enables GTIDs")))
     reasons = {replica.key: why_no_acknowledger(replica, primary, replicas, situation.cluster) for replica in running}

@@ -35,7 +35,6 @@ from services.recovery.core.procedures.safety.durability import (
     get_enforced_durability,
     has_replicated_commits,
     has_restarted_or_changed_role,
-    is_acknowledging,
     should_acknowledge,
     was_seen_strict,
 )
@@ -85,7 +84,7 @@ def why_interrupted(situation: Situation) -> str:
     can_record = cluster.group_version >= GroupVersion.V0_2 and not is_still_degraded(situation)
     if not (can_record and situation.policy.is_strict and cluster.remembered.strict):
         return ""
-    if primary.writable and not (primary.semi_sync.source_enabled and primary.semi_sync.source_status):
+    if primary.writable and not primary.semi_sync.is_active:
         return f"{primary.key} commits without waiting for a replica"
     return _why_unreplicated(situation)
 
@@ -105,7 +104,7 @@ def _why_unreplicated(situation: Situation) -> str:
     if not was_seen_strict(situation) or has_restarted_or_changed_role(situation, primary):
         return ""
     others = {server.key: server for server in situation.servers if server.key != primary.key}
-    if not all(key in others and others[key].reading.last_check_valid for key in cluster.acknowledgers - {primary.key}):
+    if not all(key in others and others[key].responds for key in cluster.acknowledgers - {primary.key}):
         return ""
     unreplicated_gtids = get_executed(situation.as_writer(primary))
     # MySQL's executed set has only completed commits. MariaDB's position also has waiting ones, so there the file
@@ -172,8 +171,8 @@ def why_degrade(situation: Situation) -> str:
     primary, cluster, semi_sync = situation.primary, situation.cluster, situation.primary.semi_sync
     if not (may_degrade(situation) and semi_sync.source_enabled and cluster.is_in_place(primary)):
         return ""
-    wait_count, drained = semi_sync.wait_for_replica_count or 1, cluster.drained - {primary.key}
-    connected = {replica.key for replica in situation.direct_replicas if is_acknowledging(replica)}
+    wait_count, drained = semi_sync.wait_count, cluster.drained - {primary.key}
+    connected = {replica.key for replica in situation.direct_replicas if replica.is_acknowledging}
     if (leaving := drained & (connected | cluster.acknowledgers)) and len(
         find_replicas_in_service(situation)
     ) < wait_count:
@@ -195,13 +194,14 @@ def find_replicas_in_service(situation: Situation) -> list[Instance]:
         replica
         for replica in situation.direct_replicas
         if replica.key not in situation.cluster.drained and should_acknowledge(situation, situation.primary, replica)
-        if is_acknowledging(replica) or (replica.reading.last_check_valid and replica.replicating)
+        if replica.is_acknowledging or replica.is_replicating
     ]
 
 
 def find_replicas_nearly_in_sync(situation: Situation) -> list[Instance]:
     """Return the semi-sync replicas in service that have received the primary's binary log as of its last probe."""
-    primary, replicas = situation.primary, filter(is_acknowledging, find_replicas_in_service(situation))
+    primary = situation.primary
+    replicas = (replica for replica in find_replicas_in_service(situation) if replica.is_acknowledging)
     return [replica for replica in replicas if has_received(replica, primary.key, primary.binlog_position)]
 
 
@@ -213,4 +213,4 @@ def are_received_commits_waiting(situation: Situation) -> bool:
     primary = situation.primary
     if primary.semi_sync.lacks_replicas or not are_commits_waiting(primary):
         return False
-    return len(find_replicas_nearly_in_sync(situation)) >= (primary.semi_sync.wait_for_replica_count or 1)
+    return len(find_replicas_nearly_in_sync(situation)) >= primary.semi_sync.wait_count

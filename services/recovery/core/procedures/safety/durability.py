@@ -19,13 +19,7 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import Degrade, SetSemiSync
-from services.recovery.core.model.servers.positions import (
-    get_executed,
-    get_received,
-    has_received,
-    subtract_if_known,
-    uses_file_position,
-)
+from services.recovery.core.model.servers.positions import get_executed, get_received, has_received, subtract_if_known
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.procedures.candidates.outcome import ReplicaSet, why_no_acknowledger
 from services.recovery.core.procedures.candidates.worst_case import WeaknessKind, find_weaknesses, level_positions
@@ -37,7 +31,7 @@ from services.shared.registry.durability import (
     why_not_in_force,
 )
 from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, LossRule, stored_policy
-from services.shared.topology.channel import ReplicationChannel, ThreadState, UpstreamState
+from services.shared.topology.channel import ReplicationChannel, UpstreamState
 from services.shared.topology.convert import channel_from_proto, channel_to_proto, key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -92,10 +86,10 @@ def why_unattainable(situation: Situation) -> str:
         return ""
     if (unsupported := why_unsupported(situation)) or not durability.is_strict:
         return unsupported
-    responding = (server for server in situation.direct_replicas if server.reading.last_check_valid)
-    running = [server for server in responding if server.replicating or is_acknowledging(server)]
+    responding = (server for server in situation.direct_replicas if server.responds)
+    running = [server for server in responding if server.replicating or server.is_acknowledging]
     for replica in running:
-        if uses_file_position(replica, primary.key):
+        if replica.uses_file_position(primary.key):
             return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless"
     needs_no_replica = situation.policy.may_degrade and situation.cluster.remembered.strict
     return "" if needs_no_replica else _why_none_acknowledges(situation, running)
@@ -183,7 +177,9 @@ def choose_semi_sync(
     others = (replica for replica in situation.direct_replicas if replica.key != primary.key)
     suitable_replicas = [replica for replica in others if should_acknowledge(situation, primary, replica)]
     kept_count = min(current.wait_for_replica_count or 1, len(suitable_replicas))
-    restored_count = min(_get_wait_count_to_restore(situation), sum(map(is_acknowledging, suitable_replicas)))
+    restored_count = min(
+        _get_wait_count_to_restore(situation), sum(replica.is_acknowledging for replica in suitable_replicas)
+    )
     timeout = current.timeout if current.timeout and current.timeout < NO_FALLBACK else STOCK_TIMEOUT
     return SetSemiSync(
         source=True,
@@ -216,7 +212,7 @@ def drain_suspends_stored_wait(situation: Situation, primary: Instance) -> bool:
         return False
     # The operator may let a replica acknowledge that primacy would not choose, such as a delayed one.
     others = (replica for replica in situation.direct_replicas if replica.key != primary.key)
-    return all(replica.key in situation.cluster.drained for replica in others if is_acknowledging(replica))
+    return all(replica.key in situation.cluster.drained for replica in others if replica.is_acknowledging)
 
 
 def _is_excused_by_drain(situation: Situation, primary: Instance, server: Instance) -> bool:
@@ -226,8 +222,8 @@ def _is_excused_by_drain(situation: Situation, primary: Instance, server: Instan
         return False
     others = (replica for replica in situation.servers if replica.key not in (*cluster.drained, primary.key))
     direct = (replica for replica in others if not {primary.key, situation.failed}.isdisjoint(replica.sources))
-    count = sum(is_acknowledging(replica) and should_acknowledge(situation, primary, replica) for replica in direct)
-    return count >= max(situation.primary.semi_sync.wait_for_replica_count or 1, cluster.remembered.wait_count)
+    count = sum(replica.is_acknowledging and should_acknowledge(situation, primary, replica) for replica in direct)
+    return count >= max(situation.primary.semi_sync.wait_count, cluster.remembered.wait_count)
 
 
 def _get_wait_count_to_restore(situation: Situation) -> int:
@@ -286,18 +282,6 @@ def imports_asynchronously(cluster: Cluster) -> bool:
     return bool(states) and is_managed and not cluster.partner
 
 
-def is_acknowledging(replica: Instance) -> bool:
-    """Return whether a replica responds, is connected to a source, and has replica-side semi-sync enabled.
-
-    The IO thread adopts the setting only when it starts. If both threads run, recovery's own reading of the setting
-    allows for that. If the applier is stopped, MariaDB's IO thread cannot be restarted safely, so the setting may be on
-    for hours without effect.
-    """
-    receives = any(channel.io_state is ThreadState.ON for channel in replica.channels)
-    is_in_effect = replica.replicating or replica.semi_sync.replica_status is not False
-    return replica.reading.last_check_valid and receives and bool(replica.semi_sync.replica_enabled) and is_in_effect
-
-
 def find_awaited_servers(situation: Situation) -> list[Instance]:
     """Return the read-only servers that could unblock the primary's commits by replicating directly from it.
 
@@ -310,7 +294,7 @@ def find_awaited_servers(situation: Situation) -> list[Instance]:
     return [
         server
         for server in situation.servers
-        if server.key != primary.key and server.reading.last_check_valid and server.read_only
+        if server.key != primary.key and server.is_read_only
         if not (primary.key in server.sources and server.replicating) and should_acknowledge(situation, primary, server)
     ]
 
@@ -406,9 +390,9 @@ def build_durability_state(situation: Situation, read_time: datetime, record_ver
         return None
     state, semi_sync = DurabilityState(), primary.semi_sync
     state.CopyFrom(cluster.remembered)
-    replicas = {replica.key: replica for replica in situation.direct_replicas if replica.reading.last_check_valid}
+    replicas = {replica.key: replica for replica in situation.direct_replicas if replica.responds}
     acknowledger_keys = {key for key, replica in replicas.items() if may_acknowledge(replica)}
-    wait_count = (semi_sync.wait_for_replica_count or 1) if semi_sync.source_enabled else 0
+    wait_count = semi_sync.wait_count if semi_sync.source_enabled else 0
     if durability is None:
         # Without a policy, the state only mirrors what an operator has configured.
         if wait_count < state.wait_count and has_restarted_or_changed_role(situation, primary):
@@ -463,7 +447,7 @@ def is_provisional(state: DurabilityState, situation: Situation) -> bool:
     Start times are imprecise. A failover would have to assume that the server restarted after the observation, and
     could not rely on the settings in `state`. This matters only for semi-sync without a timeout.
     """
-    servers = (server for server in (situation.primary, *situation.direct_replicas) if server.reading.last_check_valid)
+    servers = (server for server in (situation.primary, *situation.direct_replicas) if server.responds)
     return state.strict and any(may_have_started_after(server, state.read_time.ToDatetime(UTC)) for server in servers)
 
 
@@ -476,12 +460,12 @@ def _is_replicated(situation: Situation) -> bool:
        100. So primacy first waits until db2 has received 100.
     """
     primary, primary_gtids = situation.primary, get_executed(situation.primary)
-    replicas = filter(is_acknowledging, situation.direct_replicas)
+    replicas = (replica for replica in situation.direct_replicas if replica.is_acknowledging)
     complete_count = sum(
         primary_gtids is not None and not subtract_if_known(primary_gtids, get_received(replica, primary.key))
         for replica in replicas
     )
-    return complete_count >= (primary.semi_sync.wait_for_replica_count or 1)
+    return complete_count >= primary.semi_sync.wait_count
 
 
 def find_absent_acknowledgers(situation: Situation) -> set[InstanceKey]:
@@ -492,10 +476,8 @@ def find_absent_acknowledgers(situation: Situation) -> set[InstanceKey]:
     Even then, a replica stays in the result until it has been unreachable for the policy's longest failure timeout.
     """
     primary, policy = situation.primary, situation.policy
-    absent = situation.cluster.acknowledgers - {
-        member.key for member in situation.servers if member.reading.last_check_valid
-    }
-    if primary.semi_sync.clients != sum(map(is_acknowledging, situation.direct_replicas)):
+    absent = situation.cluster.acknowledgers - {member.key for member in situation.servers if member.responds}
+    if primary.semi_sync.clients != sum(replica.is_acknowledging for replica in situation.direct_replicas):
         return set(absent)
     seen_times = {replica.key: replica.reading.last_seen_time for replica in situation.direct_replicas}
     timeout = policy.longest_failure_timeout

@@ -18,13 +18,11 @@ from dataclasses import dataclass
 from itertools import permutations
 
 from services.recovery.core.model.cluster.situation import Situation
-from services.recovery.core.model.servers.positions import find_channel
 from services.recovery.core.model.step import StepKind, StepState
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.foreign_writes import foreign_writes
-from services.shared.topology.channel import BinlogPosition, ThreadState
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import Flavor
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +36,7 @@ class _Progress:
 
 def find_lowered_gtid(situation: Situation) -> str:
     """Return a GTID that the failed primary has logged after a higher number of its domain; empty = none is known."""
-    if situation.primary.flavor is not Flavor.MARIADB:
+    if not situation.primary.traits.has_gtid_positions:
         return ""
     received = _list_received_progress(situation)
     # Each pair has a point in the primary's log, and the GTIDs at a later point.
@@ -67,14 +65,14 @@ def may_repeat_gtids(situation: Situation, successor: Instance) -> bool:
     The rest is nearly always an incomplete transaction, or the start of another file. But it could also be a replay.
     The same applies to a donor's log that the successor has not fetched to its end.
     """
-    primary, channel = situation.primary, find_channel(successor, situation.failed)
-    if primary.flavor is not Flavor.MARIADB:
+    primary, channel = situation.primary, successor.channel_from(situation.failed)
+    if not primary.traits.has_gtid_positions:
         return False
     if channel is None:
         return any(fetch.state is StepState.FAILED for fetch in situation.steps_on(successor, StepKind.CATCH_UP))
     received = _list_received_progress(situation)
     reached = next((progress for progress in received if progress.replica.key == successor.key), None)
-    if channel.sql_state is not ThreadState.ON or successor.key in situation.stuck:
+    if not channel.is_applying or successor.key in situation.stuck:
         reached = _get_applied_progress(situation, successor) or reached
     known_positions = (
         *((progress.position, progress.gtids) for progress in received),
@@ -89,7 +87,7 @@ def may_repeat_gtids(situation: Situation, successor: Instance) -> bool:
 
 def _list_received_progress(situation: Situation) -> list[_Progress]:
     """Return how far each replica has received the failed primary's binary log."""
-    channels = ((replica, find_channel(replica, situation.failed)) for replica in situation.direct_replicas)
+    channels = ((replica, replica.channel_from(situation.failed)) for replica in situation.direct_replicas)
     return [
         _Progress(replica, channel.read_position, channel.received_gtid_set)
         for replica, channel in channels
@@ -99,8 +97,8 @@ def _list_received_progress(situation: Situation) -> list[_Progress]:
 
 def _get_applied_progress(situation: Situation, replica: Instance) -> _Progress | None:
     """Return how far a replica with a stopped IO thread has applied the failed primary's log; None if unknown."""
-    channel, state = find_channel(replica, situation.failed), replica.mariadb_gtid_state
-    if channel is None or state is None or channel.executed_position is None or channel.io_state is not ThreadState.OFF:
+    channel, state = replica.channel_from(situation.failed), replica.mariadb_gtid_state
+    if channel is None or state is None or channel.executed_position is None or not channel.is_receiver_stopped:
         return None
     if len(replica.channels) > 1 or situation.steps_on(replica, StepKind.RESCUE):
         return None  # Another channel has advanced its GTIDs without these file positions.

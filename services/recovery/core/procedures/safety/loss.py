@@ -37,23 +37,14 @@ from services.recovery.core.procedures.safety.log_order import find_lowered_gtid
 from services.recovery.core.procedures.safety.loss_bounds import (
     bound_by_binary_log,
     bound_by_fence_or_semi_sync,
-    flushes_each_commit,
     is_retired,
     with_previous_reading,
 )
 from services.recovery.core.procedures.safety.no_avoidable_loss import find_abandoned, shows_waiting_commits
-from services.recovery.core.procedures.safety.unacknowledged import (
-    parse_like,
-)
-from services.shared.mysql.extra_transactions import (
-    Has,
-    Unknown,
-    without_writer,
-)
+from services.recovery.core.procedures.safety.unacknowledged import parse_like
+from services.shared.mysql.extra_transactions import Has, Unknown, without_writer
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
-from services.shared.registry.durability import (
-    NO_FALLBACK,
-)
+from services.shared.registry.durability import NO_FALLBACK
 from services.shared.topology.drift import drift_text, why_loss_hidden
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -95,7 +86,7 @@ def with_other_losses(loss: Loss, situation: Situation, successor: Instance, suc
 def _why_rows_may_be_missing(situation: Situation, successor: Instance) -> str:
     """Return why a successor may lack acknowledged rows even with every GTID of the old primary, or "" if it cannot."""
     for key in sorted(situation.maybe_promoted - {successor.key}):
-        if not instance_of(situation.snapshot, key).reading.last_check_valid:
+        if not instance_of(situation.snapshot, key).responds:
             return f"{key} may have been writable for a moment"
     if gtid := find_lowered_gtid(situation):
         return f"{situation.failed} has logged {gtid} after a higher sequence number, and {successor.key} may lack it"
@@ -248,7 +239,7 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
     contenders = situation.cluster.addresses_of(Role.CLAIMED, Role.RIVAL)
     holders = {*situation.cluster.acknowledgers, *situation.maybe_promoted, *contenders}
     holders |= {replica.key for replica in situation.direct_replicas if not is_retired(situation, replica)}
-    all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
+    all_read = all(instance_of(situation.snapshot, key).responds for key in holders)
     is_compared = situation.fenced_gtids is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED
     is_partial = situation.cluster.handling_of(successor).hides_loss or bool(why_unlogged(situation.primary))
     # The disk of a degraded primary has the only copy of its writes, so only an operator can declare it lost.
@@ -278,7 +269,7 @@ def _why_unproven(situation: Situation) -> str:
     primary, timeout = situation.primary, situation.primary.semi_sync.timeout or timedelta()
     if situation.fenced_gtids is not None:
         may_have_crashed = (
-            situation.kind.counts_as_promotion and primary.settings is not None and not flushes_each_commit(primary)
+            situation.kind.counts_as_promotion and primary.settings is not None and not primary.flushes_each_commit
         )
         if may_have_crashed or primary.setback is not None or find_abandoned(situation, primary):
             return f"{primary.key} may have lost its last transactions in a crash, and some may be on no replica"

@@ -21,36 +21,22 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.cluster.situation import Situation, is_absent
-from services.recovery.core.model.plan import (
-    AcknowledgedState,
-    AcknowledgedTransactions,
-)
+from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.agents import LogOffer, find_search_start
-from services.recovery.core.model.servers.positions import (
-    ReplicaTransactions,
-    find_channel,
-    get_executed,
-    union,
-    union_all,
-)
+from services.recovery.core.model.servers.positions import ReplicaTransactions, get_executed, union, union_all
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.model.steps.fence import may_have_ended_wait
 from services.recovery.core.model.steps.rescue import RescueResult
 from services.recovery.core.procedures.safety.degradation import why_not_in_sync
 from services.recovery.core.procedures.safety.durability import has_replicated_commits
 from services.recovery.core.procedures.safety.no_avoidable_loss import shows_waiting_commits
-from services.shared.registry.durability import (
-    may_acknowledge,
-    never_falls_back,
-    outside_acknowledger_count,
-)
+from services.shared.registry.durability import may_acknowledge, never_falls_back, outside_acknowledger_count
 from services.shared.registry.items import moment
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, has_run_for, match_readings, started_after
-from services.shared.topology.server import Flavor, is_flushing_each_commit
 
 _MAX_TIMEOUT: Final = timedelta(days=365)
 """A cap on the semi-sync timeout: some servers accept values that would overflow a date."""
@@ -79,7 +65,7 @@ def with_previous_reading(situation: Situation) -> Situation | None:
        no client saw 101 committed.
     """
     last_reading, previous = situation.primary, situation.cluster.previous_readings.get(situation.failed)
-    if previous is None or last_reading.reading.last_check_valid or situation.fenced_gtids is not None:
+    if previous is None or last_reading.responds or situation.fenced_gtids is not None:
         return None
     if match_readings(previous, last_reading) is not ProcessMatch.SAME:
         return None
@@ -137,7 +123,7 @@ def bound_by_binary_log(
     doubt = offer.doubt and "its agent could not read its whole binary log"
     if not situation.is_fenced:
         doubt = "it was not fenced, and may acknowledge commits after a restart"
-    elif offer.rebooted and not flushes_each_commit(situation.primary):
+    elif offer.rebooted and not situation.primary.flushes_each_commit:
         doubt = "its host has restarted, and it did not flush each commit"
     elif situation.primary.allows_anonymous:
         doubt = ANONYMOUS
@@ -209,9 +195,9 @@ def bound_by_fence_or_semi_sync(
     is_last_process = has_ended and not (situation.fence and situation.fence.state is StepState.UNKNOWN)
     assumptions = [
         *([] if has_ended else [f"it is fenced before its timeout ends at {moment(timeout_time, '%Y-%m-%d %H:%M')}"]),
-        *(["no normal shutdown went unnoticed"] if primary.flavor is Flavor.MYSQL else []),
-        *(["no KILL QUERY ends a waiting commit"] if primary.flavor is Flavor.MARIADB and not has_ended else []),
-        *([_NO_OPEN_RESTART] if primary.flavor is Flavor.MARIADB and not is_last_process else []),
+        *(["no normal shutdown went unnoticed"] if primary.traits.acknowledges_at_shutdown else []),
+        *(["no KILL QUERY ends a waiting commit"] if primary.traits.completes_killed_commits and not has_ended else []),
+        *([_NO_OPEN_RESTART] if primary.traits.forgets_read_only and not is_last_process else []),
     ]
     evidence = f"semi-sync was active (wait count {wait_count}, semi-sync replicas checked: {len(read_replicas)})"
     bound_gtids = received_gtids if shows_waiting_commits(situation) else union(primary_gtids, received_gtids)
@@ -222,7 +208,7 @@ def bound_by_fence_or_semi_sync(
         seen_time,
         situation.process_ended,
         _find_received_position(primary, read_replicas),
-        primary.semi_sync.unacknowledged_count if primary.flavor is Flavor.MARIADB else None,
+        primary.semi_sync.unacknowledged_count if primary.traits.counts_waiting_commits else None,
     )
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
 
@@ -239,9 +225,9 @@ def _may_have_acknowledged_in_shutdown(primary: Instance, replicas: Iterable[Ins
     3. No replica has 101, although semi-sync was active. Without a later heartbeat, primacy cannot exclude this case.
     """
     shutdown_time = primary.reading.first_missed_time
-    if primary.flavor is not Flavor.MYSQL or not primary.reading.shutting_down:
+    if not primary.traits.acknowledges_at_shutdown or not primary.reading.shutting_down:
         return False
-    channels = filter(None, (find_channel(replica, primary.key) for replica in replicas))
+    channels = filter(None, (replica.channel_from(primary.key) for replica in replicas))
     return not any(shutdown_time and channel.idle_time and channel.idle_time > shutdown_time for channel in channels)
 
 
@@ -295,27 +281,17 @@ def is_retired(situation: Situation, replica: Instance) -> bool:
     3. db1 dies on Wednesday. db3 cannot have the only copy of a commit, so the proof does not need db3.
     """
     state, seen_time, site = situation.cluster.remembered, replica.reading.last_seen_time, situation.primary.data_center
-    reached_sites = {member.data_center for member in situation.servers if member.reading.last_check_valid}
+    reached_sites = {member.data_center for member in situation.servers if member.responds}
     if not situation.primary_has_ended and replica.data_center == site and site not in reached_sites:
         return False
-    return (
-        state.strict
-        and not replica.reading.last_check_valid
-        and (seen_time or situation.now) < state.read_time.ToDatetime(UTC)
-    )
+    return state.strict and not replica.responds and (seen_time or situation.now) < state.read_time.ToDatetime(UTC)
 
 
 def why_crash_may_lose(recovery: Recovery, server: Instance) -> str:
     """Return why a server may have lost transactions in a restart since a recovery began, or "" if it cannot have."""
-    if recovery.start_time and started_after(server, recovery.start_time) and not flushes_each_commit(server):
+    if recovery.start_time and started_after(server, recovery.start_time) and not server.flushes_each_commit:
         return f"{server.key} has restarted meanwhile, and is not known to flush each commit"
     return ""
-
-
-def flushes_each_commit(server: Instance) -> bool:
-    """Return whether a server is known to keep every acknowledged transaction through a crash of its host."""
-    settings = server.settings
-    return settings is not None and is_flushing_each_commit(settings.flush_log_at_commit, settings.sync_binlog)
 
 
 def _has_all_it_acknowledged(replica: Instance, holding: ReplicaTransactions, failed: Instance, now: datetime) -> bool:
@@ -337,15 +313,14 @@ def _has_kept_running(replica: Instance, failed: Instance, now: datetime) -> boo
 
     The caller must know that `failed` was read at least once.
     """
-    if not replica.reading.last_check_valid:
+    if not replica.responds:
         return False
     assert failed.reading.last_seen_time is not None
     return has_run_for(replica, now - failed.reading.last_seen_time)
 
 
 def _get_wait_count(failed: Instance) -> int:
-    # MariaDB always waits for one replica and has no setting for the number.
-    return 1 if failed.flavor is Flavor.MARIADB else failed.semi_sync.wait_for_replica_count or 0
+    return 1 if failed.traits.waits_for_one_replica else failed.semi_sync.wait_for_replica_count or 0
 
 
 def _get_timeout_start(failed: Instance) -> datetime | None:

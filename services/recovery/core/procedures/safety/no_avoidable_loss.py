@@ -17,7 +17,6 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.cluster.classify import find_new_setback
-from services.recovery.core.model.cluster.member import is_receiving
 from services.recovery.core.model.cluster.situation import Situation, instance_of
 from services.recovery.core.model.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.model.plan import Loss
@@ -25,7 +24,6 @@ from services.recovery.core.model.sequences import NOT_YET_KNOWN
 from services.recovery.core.model.servers.positions import (
     build_salvage_statements,
     classify_transactions,
-    find_channel,
     get_executed,
     get_failover_source,
     get_received,
@@ -36,7 +34,6 @@ from services.recovery.core.model.servers.positions import (
     subtract,
     subtract_if_known,
     try_parse_gtids,
-    uses_file_position,
 )
 from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.model.step import StepKind, StepState
@@ -59,7 +56,6 @@ from services.shared.registry.items import moment
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import start_time
-from services.shared.topology.server import Flavor
 
 _MAX_READING_AGE: Final = timedelta(seconds=30)
 """The maximum age of the last probe of a healthy replica, in the largest fleets."""
@@ -88,7 +84,7 @@ def why_abandons(situation: Situation, target: Instance, allowed_loss: Loss | No
     cluster = situation.cluster
     # If the primary itself is reopened, it may have reused lost GTIDs, which hides them from the comparison above.
     for member in situation.direct_replicas if target.key == situation.failed else ():
-        is_witness = member.reading.last_check_valid and cluster.is_comparable(member)
+        is_witness = member.responds and cluster.is_comparable(member)
         if is_witness and (lost_gtids := find_lost_in_setback(cluster.record_at(target.key), target, member)):
             return f"{member.key} has {lost_gtids}, which {target.key} has lost"
     if allowed_loss is None or not situation.automatic:
@@ -142,7 +138,7 @@ def is_connected_to_current_process(replica: Instance, primary: Instance) -> boo
         and read_position is not None
         and read_position.file != primary_position.file
     )
-    return is_receiving(replica, primary.key) and not is_stale
+    return replica.receives_from(primary.key) and not is_stale
 
 
 def find_complete_original(situation: Situation, replica: Instance) -> InstanceKey | None:
@@ -161,7 +157,7 @@ def find_complete_original(situation: Situation, replica: Instance) -> InstanceK
         originals.add(situation.failed)
     for key in sorted(originals):
         original = instance_of(situation.snapshot, key)
-        if not original.reading.last_check_valid or original.channels:
+        if not original.responds or original.channels:
             continue
         match compare(replica, original):  # A server that cannot be compared may be far behind.
             case Same():
@@ -178,7 +174,7 @@ def find_fetchable(situation: Situation, target: Instance, holder: InstanceKey) 
     `holder` has executed nothing more or cannot be a source of `target`, or if `target` has already tried to catch up.
     """
     donor, target_gtids = instance_of(situation.snapshot, holder), get_executed(target)
-    if donor.sources != (situation.failed,) or not donor.reading.last_check_valid:
+    if donor.sources != (situation.failed,) or not donor.responds:
         return None
     # Usually the holder has executed nothing more. Check that first, because the rest takes longer.
     if target_gtids is None or not subtract_if_known(get_executed(donor) or target_gtids, target_gtids):
@@ -215,7 +211,7 @@ def find_abandoned(situation: Situation, target: Instance, *, with_imports: bool
     missing_by_holder = {
         member.key: _find_missing(target, member, primary, servers)
         for member in servers
-        if member.key != target.key and member.reading.last_check_valid
+        if member.key != target.key and member.responds
     }
     # In a crash, the primary may also have lost transactions that earlier primaries wrote.
     missing_by_holder = {
@@ -259,7 +255,11 @@ def shows_waiting_commits(situation: Situation) -> bool:
     3. No replica has acknowledged 101 and 102, so no client saw them committed, and promoting db2 loses nothing.
     """
     primary = situation.primary
-    if primary.flavor is not Flavor.MARIADB or situation.fenced_gtids is not None or not is_confirmed_strict(situation):
+    if (
+        not primary.traits.counts_waiting_commits
+        or situation.fenced_gtids is not None
+        or not is_confirmed_strict(situation)
+    ):
         return False
     acknowledgers = (instance_of(situation.snapshot, key) for key in situation.cluster.acknowledgers)
     if any(
@@ -351,7 +351,7 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
     holders = [
         str(replica.key)
         for replica in situation.snapshot.direct_replicas(situation.failed)
-        if not replica.reading.last_check_valid and _may_have_more(replica, candidate, situation.failed, failure_time)
+        if not replica.responds and _may_have_more(replica, candidate, situation.failed, failure_time)
     ]
     if not holders or situation.now >= until:
         return ""
@@ -366,12 +366,12 @@ def _may_have_more(replica: Instance, candidate: Instance, primary: InstanceKey,
     replica_gtids, seen_time = get_received(replica, primary), replica.reading.last_seen_time
     if replica_gtids and subtract_if_known(replica_gtids, get_received(candidate, primary)):
         return True
-    return bool(seen_time and is_receiving(replica) and failure_time - seen_time < _MAX_READING_AGE)
+    return bool(seen_time and replica.is_receiving and failure_time - seen_time < _MAX_READING_AGE)
 
 
 def why_not_reconnect(instance: Instance, source: InstanceKey) -> str:
     """Return why a restart of the IO thread could delete received transactions; empty if it cannot."""
-    channel = find_channel(instance, source)
+    channel = instance.channel_from(source)
     if channel is None:
         return f"it no longer replicates from {source}"
     stopped = StopReplica(Threads.IO, channel.name).apply(instance)
@@ -394,9 +394,9 @@ def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Inst
     """
     if has_applied_relay_log(replica, source):
         return ""
-    others = [server for server in servers if server.reading.last_check_valid and server.key != replica.key]
+    others = [server for server in servers if server.responds and server.key != replica.key]
     rest = get_unapplied(replica, source)
-    if uses_file_position(replica, source):
+    if replica.uses_file_position(source):
         received_end = get_received_position(replica, source)
         never_started = received_end is None or received_end == NOT_YET_KNOWN
         if never_started or any(
@@ -420,7 +420,7 @@ def _find_executed_of_same_history(server: Instance, transactions: GtidSet) -> G
 
     On MariaDB only the writers of those transactions count: a new primary at 0-2-900 does not have 0-1-101.
     """
-    if not isinstance(transactions, MariadbGtidSet) or server.flavor is not Flavor.MARIADB:
+    if not isinstance(transactions, MariadbGtidSet) or not server.traits.has_gtid_positions:
         return get_executed(server)
     newest = newest_by_server(gtid_state_of(server))
     origins = (origin for origin in newest_by_server(str(transactions)) if origin in newest)

@@ -48,7 +48,7 @@ def choose_claimed_servers(primary: InstanceKey, members: Sequence[Instance]) ->
     servers = [
         server
         for server in members
-        if server.reading.last_check_valid and not server.stalled and (server.key == primary or server.read_only)
+        if server.responds and not server.stalled and (server.key == primary or server.read_only)
     ]
     return sorted(servers, key=lambda server: (server.key != primary, server.server_id))[:_CLAIMED_SERVERS]
 

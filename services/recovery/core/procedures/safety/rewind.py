@@ -21,14 +21,12 @@ from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.servers.agents import TailSearch
 from services.recovery.core.model.servers.positions import intersect, try_parse_gtids
-from services.recovery.core.procedures.safety.loss_bounds import flushes_each_commit
 from services.shared.mysql.extra_transactions import Same, compare, newest_by_server
 from services.shared.mysql.gtid import MariadbGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 _GTIDS_IN_INNODB: Final = (8, 0, 17)
 _MAX_GTID_SET_LENGTH: Final = 200
@@ -54,15 +52,15 @@ def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
         return "its history is not known"
     if server.semi_sync.wait_point != "AFTER_SYNC":
         return "its wait point is not AFTER_SYNC, so it has committed before it waited"
-    if not (server.semi_sync.source_enabled and server.semi_sync.source_status) or _was_fenced(server):
+    if not server.semi_sync.is_active or _was_fenced(server):
         return "it has been seen not to wait for replicas, or with a fence that completes its commits"
     if acknowledged.unacknowledged_count not in (None, server.semi_sync.unacknowledged_count):
         return "it has completed commits without a replica since its failover"
-    if not flushes_each_commit(server):  # Its tables could silently lack commits that stay in its log.
+    if not server.flushes_each_commit:  # Its tables could silently lack commits that stay in its log.
         return "it is not known to flush each commit"
     if server.settings is not None and server.settings.binlog_encryption:
         return "its binary log is encrypted"
-    if server.flavor is Flavor.MARIADB:
+    if server.traits.rewinds_only_rows:
         return "" if server.binlog_format == "ROW" else "on MariaDB, a rewind needs binlog_format = ROW"
     return "" if dialect_of(server).version >= _GTIDS_IN_INNODB else "a rewind needs MySQL 8.0.17 or later"
 
@@ -72,7 +70,7 @@ def _was_fenced(server: Instance) -> bool:
 
     The signs are `read_only`, or a partial fence on MariaDB. MySQL's `offline_mode` completes no commits.
     """
-    return bool(server.read_only) or (server.flavor is Flavor.MARIADB and server.is_partly_fenced)
+    return bool(server.read_only) or (server.traits.completes_killed_commits and server.is_partly_fenced)
 
 
 def build_tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
@@ -98,7 +96,7 @@ def build_tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
     if not isinstance(compare(server_at_bound, primary.reading), Same):
         return f"{primary.key} is not known to have all that it may have acknowledged"
     kept_gtids = [primary.reading.executed_gtid_set]
-    if server.flavor is Flavor.MARIADB:  # The new primary has reused the sequence numbers of the tail.
+    if server.traits.has_gtid_positions:  # The new primary has reused the sequence numbers of the tail.
         newest = _get_newest_sequence_numbers(primary.reading).items()
         kept_gtids = [f"{domain}-{writer}-{last}" for (domain, writer), last in newest if writer == server.server_id]
     if (gtids := try_parse_gtids(server.flavor, ",".join(filter(None, (acknowledged.gtid_set, *kept_gtids))))) is None:
@@ -120,7 +118,7 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
     if len(gtid_set) > _MAX_GTID_SET_LENGTH or not tail or kept_gtids is None or intersect(tail, kept_gtids):
         return "its agent has not named transactions that only it has"
     # This check is for MySQL only, because MariaDB's GTID position also includes waiting commits.
-    if member.instance.flavor is Flavor.MYSQL and _may_have_any(member.instance, gtid_set):
+    if member.instance.traits.has_gtid_sets and _may_have_any(member.instance, gtid_set):
         return f"it was seen to have committed some of {gtid_set}"
     if get_rewound_gtids(member.record) not in ("", gtid_set):
         return f"another rewind has been ordered, of {get_rewound_gtids(member.record)}"

@@ -96,7 +96,7 @@ def _why_it_may_write(member: Instance, situation: Situation) -> str:
     or if its last probe did not show `read_only`. The unreachable failed primary is a possible writer until it is
     fenced.
     """
-    if member.reading.last_check_valid:
+    if member.responds:
         if member.read_only is None:
             return "is not known to be read-only"
         if member.stalled and not member.read_only:

@@ -32,7 +32,6 @@ from services.shared.mysql.option_file import option_lines, permitted
 from services.shared.registry.policy import Durability
 from services.shared.replication.readiness import why_without_log
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import Flavor
 from services.shared.topology.value import altered
 
 NET_TIMEOUT: Final = timedelta(seconds=9)
@@ -43,12 +42,13 @@ _WEEK_S: Final = 7 * 86_400
 def build_required_options(situation: Situation, server: Instance) -> dict[str, str]:
     """Return all options that a server without `SET PERSIST` must have in its option file, by name."""
     options = {"read_only": "ON", "log_slave_updates": "ON", "sync_binlog": "1", "innodb_flush_log_at_trx_commit": "1"}
-    if not server.log_bin:  # For any other server, this line would rename the log, and the old files would be lost.
+    # For any other server, this line would rename the log, and the old files would be lost.
+    if not server.has_binary_log:
         options["log_bin"] = "binlog"
         if dialect_of(server).mariadb and not (server.settings and server.settings.binlog_expire):
             options["binlog_expire_logs_seconds"] = str(_WEEK_S)
     # A replica that logs statements cannot follow a source that has restarted with ROW, so an operator must plan that.
-    if not any(member.log_bin and member.binlog_format == "STATEMENT" for member in situation.servers):
+    if not any(member.has_binary_log and member.binlog_format == "STATEMENT" for member in situation.servers):
         options["binlog_format"] = "ROW"
     if dialect_of(server).mariadb and not situation.cluster.upstreams:  # An import may use the cluster's GTID domain.
         options["gtid_strict_mode"] = "ON"
@@ -111,7 +111,7 @@ def _to_legacy_name(option: str) -> str:
 
 def get_writable_option_file(cluster: Cluster, server: Instance) -> OptionFile | None:
     """Return the file that primacy may write for a server through its agent; None: an operator must do that."""
-    may_write = server.flavor is Flavor.MARIADB and cluster.group_version >= GroupVersion.V0_3
+    may_write = server.traits.forgets_read_only and cluster.group_version >= GroupVersion.V0_3
     return cluster.option_files.get(server.key) if may_write else None
 
 

@@ -22,7 +22,6 @@ from services.shared.mysql.extra_transactions import Has, has_unreplicated_write
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 _SYMPTOMS: Final = (
     FindingKind.ERRANT_TRANSACTIONS,
@@ -42,7 +41,7 @@ def is_symptom(problem: Problem, replica: Instance, inputs: DecisionInput) -> bo
     if not (problem.kind in _SYMPTOMS or is_bypassed) or inputs.cluster.role_of(replica.key) is not Role.REPLICA:
         return False
     primary = inputs.cluster.primary.instance if inputs.cluster.primary is not None else None
-    if primary is None or not replica.reading.last_check_valid or problem.errant is ErrantContent.NO_DATA:
+    if primary is None or not replica.responds or problem.errant is ErrantContent.NO_DATA:
         return False
     is_stopped = len(replica.channels) == 1 and replica.channels[0].sql_errno in _ERRORS
     if not is_stopped:
@@ -57,13 +56,9 @@ def is_symptom(problem: Problem, replica: Instance, inputs: DecisionInput) -> bo
 def _has_unreported_errant(replica: Instance, inputs: DecisionInput) -> bool:
     """Return whether a MySQL replica has errant GTIDs that discovery reports only after it probes the source."""
     source = inputs.cluster.snapshot.at(replica.channels[0].source)
-    if replica.flavor is not Flavor.MYSQL or replica.errant_gtid_set or replica.co_primary:
+    if not replica.traits.has_gtid_sets or replica.errant_gtid_set or replica.co_primary:
         return False
-    return (
-        source is not None
-        and source.reading.last_check_valid
-        and isinstance(find_own_transactions(replica, source), Has)
-    )
+    return source is not None and source.responds and isinstance(find_own_transactions(replica, source), Has)
 
 
 def advise_conflict(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:
@@ -73,7 +68,8 @@ def advise_conflict(problem: Problem, replica: Instance, inputs: DecisionInput) 
     rebuild = rejoin.advise_rebuild(inputs, replica.key).after(
         advised.export_errant(replica.key).that("shows and saves its errant transactions")
     )
-    if replica.flavor is Flavor.MARIADB:  # `read_only` does not stop these clients, and a probe sees them only briefly.
+    # `read_only` does not stop these clients, and a probe sees them only briefly.
+    if replica.traits.lacks_super_read_only:
         rebuild = rebuild.after(StopClients(replica.key))
     (channel,) = replica.channels
     start = (

@@ -17,15 +17,7 @@ from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.core.rules.decision import verification
 from services.recovery.core.rules.decision.decision import DecisionInput
 from services.recovery.core.rules.decision.declarations import why_drift_returns
-from services.shared.advice.advice import (
-    NO_ADVICE,
-    Advice,
-    ByHand,
-    Cost,
-    Request,
-    StartServer,
-    WaitUntil,
-)
+from services.shared.advice.advice import NO_ADVICE, Advice, ByHand, Cost, Request, StartServer, WaitUntil
 from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
@@ -63,7 +55,7 @@ def advise_lost_transactions(problem: Problem, former_primary: Instance, inputs:
     acknowledge = advised.acknowledge(former_primary.key)
     acceptance = Advice.of(acknowledge.that(gives_up="these transactions"))
     is_reported_down = any(isinstance(step, StartServer) for step in problem.manual.steps)
-    if is_reported_down or not former_primary.reading.last_check_valid:
+    if is_reported_down or not former_primary.responds:
         return problem.manual | acceptance
     if problem.manual:  # A rebuild has exported them.
         return problem.manual.then(acknowledge.that("clears the alarm"))
@@ -125,7 +117,7 @@ def advise_drift(_: Problem, replica: Instance, inputs: DecisionInput) -> Advice
     if cluster.record is None or member is None or why_drift_returns(cluster.record, cluster.servers, replica):
         return rebuild
     confirmation = Advice.of(advised.confirm_data(replica.key), when="its rows are known to equal the primary's")
-    if not replica.reading.last_check_valid:  # A comparison may still show that it needs no rebuild.
+    if not replica.responds:  # A comparison may still show that it needs no rebuild.
         return Advice.of(WaitUntil(f"{replica.key} responds, so that its rows can be compared")) | rebuild
     if check := advise_verification(cluster, member):
         return check | rebuild

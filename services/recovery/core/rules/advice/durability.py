@@ -7,7 +7,6 @@ from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import Situation, as_read_bottom_up, instance_of
 from services.recovery.core.model.plan import Plan
-from services.recovery.core.model.servers.positions import find_channel, uses_file_position
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.candidates.outcome import why_no_acknowledger
 from services.recovery.core.procedures.changes.context import ChangeContext
@@ -17,12 +16,7 @@ from services.recovery.core.procedures.safety.durability import find_awaited_ser
 from services.recovery.core.rules.advice import dry_runs, rejoin
 from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.core.rules.decision.decision import DecisionInput
-from services.shared.advice.advice import (
-    NO_ADVICE,
-    Advice,
-    WaitUntil,
-    by_hand,
-)
+from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
 from services.shared.advice.login import refused_login_remedy
 from services.shared.mysql.extra_transactions import never_sent
 from services.shared.registry.policy import Durability, Mode
@@ -65,8 +59,8 @@ def _advise_semi_sync_replica(problem: Problem, primary: Instance, inputs: Decis
 def _advise_refused_replica(primary: Instance, inputs: DecisionInput) -> Advice:
     """Advise on the first replica whose login the primary refuses. A server that is started may be refused too."""
     for replica in inputs.cluster.snapshot.direct_replicas(primary.key):
-        channel = find_channel(replica, primary.key)
-        if replica.reading.last_check_valid and channel is not None and channel.io_errno in ACCOUNT_ERRORS:
+        channel = replica.channel_from(primary.key)
+        if replica.responds and channel is not None and channel.io_errno in ACCOUNT_ERRORS:
             remedy = f"repair the login of {replica.key} (error {channel.io_errno}): {refused_login_remedy(channel)}"
             remedy += (
                 "; a logged change of the account would wait like every commit, so make it with `sql_log_bin = 0`,"
@@ -121,7 +115,7 @@ def advise_unattainable_durability(situation: Situation) -> Advice:
         return by_hand(
             f"make the co-primary of {primary.key} an ordinary replica (the two now replicate from each other)"
         )
-    if any(replica.replicating and uses_file_position(replica, primary.key) for replica in situation.direct_replicas):
+    if any(replica.replicating and replica.uses_file_position(primary.key) for replica in situation.direct_replicas):
         return Advice.of(advised.enable_gtid(str(primary.key)))
     if situation.policy.durability is Durability.STRICT_CROSS_SITE:
         is_placed = bool(primary.data_center)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from services.recovery.core.model import advised
 from services.recovery.core.model.cluster.classify import State
-from services.recovery.core.model.cluster.member import Member, is_receiving
+from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.situation import instance_of
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.advice import dry_runs, rejoin, split_brain
@@ -14,15 +14,7 @@ from services.recovery.core.rules.advice.durability import advise_waiting_commit
 from services.recovery.core.rules.advice.problem import Problem, is_primary
 from services.recovery.core.rules.advice.replica import advise_group_member
 from services.recovery.core.rules.decision.decision import DecisionInput
-from services.shared.advice.advice import (
-    NO_ADVICE,
-    Advice,
-    ByHand,
-    FreeDisk,
-    StartServer,
-    WaitUntil,
-    by_hand,
-)
+from services.shared.advice.advice import NO_ADVICE, Advice, ByHand, FreeDisk, StartServer, WaitUntil, by_hand
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -34,7 +26,7 @@ def advise_default(problem: Problem, server: Instance, inputs: DecisionInput) ->
     if problem.manual:
         return problem.manual
     advice, recover = Advice.of(WaitUntil("primacy has started to recover it")), advised.recover(server.key)
-    is_silent_primary = is_primary(server, inputs) and not server.reading.last_check_valid
+    is_silent_primary = is_primary(server, inputs) and not server.responds
     if is_silent_primary and inputs.dry_run(RecoveryKind.DEAD_PRIMARY, server.key).successor is None:
         return advise_primary_restart(inputs, server.key) | advice  # The failover would be refused.
     for finding in (finding for finding in inputs.findings if finding.instance == server.key):
@@ -48,7 +40,7 @@ def advise_no_writer(problem: Problem, server: Instance, inputs: DecisionInput) 
         return advise_group_member(problem, server, inputs)
     if any(finding.instance == server.key and finding.actionable for finding in inputs.findings):
         return advise_default(Problem(problem.kind, server.key), server, inputs)
-    if not server.reading.last_check_valid:
+    if not server.responds:
         return dry_runs.advise_failover(inputs, server.key) | problem.manual
     if server.leads:
         is_locked = server.commit_wait is not None and server.commit_wait.cause is not WaitCause.SEMI_SYNC
@@ -71,14 +63,14 @@ def advise_missing_evidence(problem: Problem, server: Instance, inputs: Decision
     record = inputs.cluster.record_at(server.key)
     if inputs.cluster.is_closed and server.takes_writes:
         return split_brain.advise_writable_replica(problem, server, inputs)
-    if record is not None and record.failed_kind is RecoveryKind.REJOIN and server.reading.last_check_valid:
+    if record is not None and record.failed_kind is RecoveryKind.REJOIN and server.responds:
         return rejoin.advise_rejoin_or_rebuild(inputs, server.key)
     if not (is_primary(server, inputs) and server.leads):
         return problem.manual
     if server.is_partly_fenced:
         return dry_runs.advise_restoring_writes(inputs, server.key)
     replicas = inputs.cluster.snapshot.direct_replicas(server.key)
-    is_received = any(is_receiving(replica) and not replica.reading.has_failed for replica in replicas)
+    is_received = any(replica.is_receiving and not replica.reading.has_failed for replica in replicas)
     is_waiting = inputs.cluster.policy.is_strict and server.semi_sync.source_enabled and not is_received
     return advise_waiting_commits(problem, server, inputs) if is_waiting else problem.manual
 
@@ -122,8 +114,8 @@ def advise_primary_restart(inputs: DecisionInput, primary: InstanceKey) -> Advic
         restart = by_hand(f"restart mysqld at {primary} with that directory")
         return restart.when(f"the original data directory of {primary} still exists")
     server = instance_of(inputs.cluster.snapshot, primary)
-    is_stalled = server.stalled and server.reading.last_check_valid
-    if server.reading.last_check_valid and server.read_only and not is_stalled:
+    is_stalled = server.stalled and server.responds
+    if server.is_read_only and not is_stalled:
         return NO_ADVICE  # It has been started.
     return Advice.of(FreeDisk(primary) if is_stalled else StartServer.of(server, with_data=True))
 

@@ -16,7 +16,6 @@ from services.shared.advice.advice import NO_ADVICE, Advice, RunSql
 from services.shared.advice.replication import DATA_CONFLICTS
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import has_unreplicated_write, newest_by_server
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import Cause
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
@@ -26,7 +25,7 @@ def advise_discarding_gtids(replica: Instance, inputs: DecisionInput) -> Advice:
     """Advise `RESET MASTER`, which removes a replica's own GTIDs without a rebuild, unless it could do harm."""
     cluster, record = inputs.cluster, inputs.cluster.record_at(replica.key)
     primary = cluster.primary.instance if cluster.primary is not None else None
-    if primary is None or record is None or record.role is not Role.REPLICA or not replica.reading.last_check_valid:
+    if primary is None or record is None or record.role is not Role.REPLICA or not replica.responds:
         return NO_ADVICE
     if {drift.cause for drift in record.drift} != {Cause.WRITE_ON_REPLICA} or primary.setback is not None:
         return NO_ADVICE
@@ -34,7 +33,7 @@ def advise_discarding_gtids(replica: Instance, inputs: DecisionInput) -> Advice:
     if cluster.snapshot.direct_replicas(replica.key) or len(replica.channels) != 1:
         return NO_ADVICE
     (channel,) = replica.channels
-    if channel.io_state is ThreadState.OFF or not has_unreplicated_write(replica, primary):
+    if channel.is_receiver_stopped or not has_unreplicated_write(replica, primary):
         return NO_ADVICE
     if channel.sql_errno in DATA_CONFLICTS:  # Its data differs, so the applier would stop again.
         return NO_ADVICE

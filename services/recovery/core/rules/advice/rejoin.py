@@ -11,7 +11,7 @@ from services.recovery.core.model.cluster.situation import as_read_before_primar
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.servers.commit_times import why_cannot_match
-from services.recovery.core.model.servers.positions import build_salvage_statements, find_channel
+from services.recovery.core.model.servers.positions import build_salvage_statements
 from services.recovery.core.model.servers.replicate_from import find_id_twin
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import (
@@ -48,7 +48,6 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import REPLACED, Role
-from services.shared.topology.server import Flavor
 
 WORKING_PRIMARY: Final = WaitUntil("the cluster has a working primary")
 _MAX_STARTS: Final = 3
@@ -174,7 +173,7 @@ def _is_written_after_copy(server: Instance, inputs: DecisionInput) -> bool:
     if server.read_only and server.takes_writes:
         return True
     record = inputs.cluster.record_at(server.key)
-    if record is None or server.flavor is not Flavor.MARIADB:
+    if record is None or not server.traits.lacks_super_read_only:
         return False
     is_suspected = record.role in (Role.COPYING, Role.CLAIMED, Role.RIVAL) or record.failed_kind is RecoveryKind.REBUILD
     return record.has_privileged_clients or is_suspected
@@ -270,7 +269,7 @@ def _list_refusal_remedies(inputs: DecisionInput, server: Instance, primary: Ins
     replica = instance_of(as_read_before_primary(inputs.cluster, server.key).snapshot, server.key)
     for source in server.sources:
         if why_only_copy(replica, source, [primary]):
-            channel = find_channel(server, source)
+            channel = server.channel_from(source)
             if channel is not None and channel.sql_errno:  # Else the wait for its applier would never end.
                 yield ByHand(stopped_thread_remedy(server.key, channel))
             yield RunSql(server.key, build_salvage_statements(server, source), "apply its relay log")
@@ -289,7 +288,7 @@ def _list_upgrade_steps(inputs: DecisionInput, server: Instance) -> list[Upgrade
 def needs_account(server: Instance, kind: RecoveryKind) -> bool:
     """Return whether a procedure needs `mysql.replication_user`: MariaDB never reveals a channel's password."""
     keeps_channel = kind is RecoveryKind.REJOIN and bool(server.channels)
-    return server.flavor is Flavor.MARIADB and not keeps_channel
+    return server.traits.hides_channel_password and not keeps_channel
 
 
 def _list_account_steps(inputs: DecisionInput, server: Instance, kind: RecoveryKind) -> list[ByHand]:
@@ -319,7 +318,7 @@ def advise_starting_members(inputs: DecisionInput) -> Advice:
 
 def _is_down(server: Instance) -> bool:
     """Return whether the last probe could not reach a server. A refused login does not count."""
-    return not server.reading.last_check_valid and server.reading.failure_kind in _DOWN_FAILURES
+    return not server.responds and server.reading.failure_kind in _DOWN_FAILURES
 
 
 def is_replaced_and_down(server: Instance, inputs: DecisionInput) -> bool:

@@ -6,20 +6,13 @@ from typing import Final
 
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
-from services.recovery.core.model.cluster.member import is_receiving
 from services.recovery.core.model.servers.replicate_from import find_id_twin
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.rules.advice import dry_runs, rejoin
 from services.recovery.core.rules.advice.problem import Problem, find_reported_channel, is_primary
 from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import DecisionInput
-from services.shared.advice.advice import (
-    NO_ADVICE,
-    Advice,
-    StopClients,
-    WaitUntil,
-    by_hand,
-)
+from services.shared.advice.advice import NO_ADVICE, Advice, StopClients, WaitUntil, by_hand
 from services.shared.advice.replication import (
     MISSING_DATA,
     NEW_SERVER_ID,
@@ -35,13 +28,11 @@ from services.shared.topology.channel import (
     NO_CONFLICT_ERRORS,
     UNREADABLE_RELAY_LOG,
     ReplicationChannel,
-    ThreadState,
 )
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED
-from services.shared.topology.server import Flavor
 
 _RESTARTED: Final = Advice.of(WaitUntil("the status shows that it replicates again"))
 """The advice for a stopped thread that runs in a reading which analysis has not seen yet."""
@@ -64,7 +55,7 @@ def advise_stopped_channel(problem: Problem, replica: Instance, inputs: Decision
     alternative.
     """
     channel = find_reported_channel(problem, replica)
-    if channel is None or not replica.reading.last_check_valid:  # Analysis has another reading.
+    if channel is None or not replica.responds:  # Analysis has another reading.
         return problem.manual or Advice.of(WaitUntil("primacy has probed it again"))
     source = inputs.cluster.snapshot.at(channel.source)
     if channel.replicating:  # It lacks transactions that it skips, or that its source cannot send.
@@ -92,7 +83,7 @@ def advise_stopped_channel(problem: Problem, replica: Instance, inputs: Decision
     if problem.manual:
         return problem.manual.then(*start.steps)
     if problem.kind is not FindingKind.REPLICA_BROKEN:
-        return start or (NO_ADVICE if ThreadState.OFF in (channel.io_state, channel.sql_state) else _RESTARTED)
+        return start or (NO_ADVICE if channel.has_stopped_thread else _RESTARTED)
     if channel.io_errno in BINLOG_UNAVAILABLE and (duplicate := _find_duplicate_replica(replica, channel, inputs)):
         # A source disconnects a replica when another one with its identity connects, so a start alone would swap them.
         separate = f"stop replication on {duplicate}, or give it another server_id and UUID than {replica.key}"
@@ -116,7 +107,7 @@ def _advise_missing_transactions(problem: Problem, replica: Instance, inputs: De
 def _advise_unfinished_rejoin(server: Instance, inputs: DecisionInput) -> Advice:
     """Advise on a former primary that only receives. A start of its applier would end the lock that binds clients."""
     attachment = rejoin.advise_rejoin_or_rebuild(inputs, server.key)
-    is_locked = server.flavor is Flavor.MARIADB and server.tx_read_only
+    is_locked = server.traits.lacks_super_read_only and server.tx_read_only
     if is_locked and attachment.steps[-1:] == (advised.rejoin(server.key),):
         return Advice.of(StopClients(server.key), advised.rejoin(server.key))
     return attachment
@@ -135,7 +126,7 @@ def _find_duplicate_replica(
     """Return another replica of the same source that has the same server ID or UUID, if any."""
     for other in inputs.cluster.snapshot.direct_replicas(channel.source):
         has_same_uuid = bool(other.server_uuid) and other.server_uuid == replica.server_uuid
-        if other.key != replica.key and is_receiving(other) and (has_same_uuid or other.server_id == replica.server_id):
+        if other.key != replica.key and other.is_receiving and (has_same_uuid or other.server_id == replica.server_id):
             return other.key
     return None
 
@@ -161,14 +152,14 @@ def _is_ahead_of_read_only_primary(source: Instance, replica: Instance, inputs: 
 
 def _is_useless_source(source: Instance, replica: Instance, channel: ReplicationChannel, inputs: DecisionInput) -> bool:
     """Return whether a replica could catch up from the primary, but not from its current source."""
-    if not inputs.cluster.is_led or is_primary(replica, inputs) or channel.io_state is ThreadState.ON:
+    if not inputs.cluster.is_led or is_primary(replica, inputs) or channel.is_receiving:
         return False
     if inputs.cluster.role_of(source.key) in REPLACED:
         return True
-    if not source.reading.last_check_valid or not channel.gtid_positioning:
+    if not source.responds or not channel.gtid_positioning:
         return False
     was_refused = channel.io_errno in BINLOG_UNAVAILABLE
-    lacks_last_gtid = replica.flavor is Flavor.MARIADB and not isinstance(compare(replica, source), Same)
+    lacks_last_gtid = replica.traits.refuses_replica_ahead and not isinstance(compare(replica, source), Same)
     is_ahead = was_refused and (lacks_last_gtid or why_only_copy(replica, source.key, [source]))
     return bool(is_ahead or why_cannot_catch_up(replica, source))
 
@@ -177,7 +168,7 @@ def _advise_skip_or_rebuild(channel: ReplicationChannel, replica: Instance, inpu
     """Advise the alternative to correcting a replication error: skip the transaction, or rebuild the replica."""
     if has_storage_error(channel):  # The next transaction would fail too, and so would a copy.
         return NO_ADVICE
-    if channel.sql_errno and replica.flavor is Flavor.MARIADB and channel.gtid_positioning:
+    if channel.sql_errno and replica.traits.has_gtid_positions and channel.gtid_positioning:
         return rejoin.advise_rebuild(inputs, replica.key).when("its rows differ")
     if channel.applier_errors - NO_CONFLICT_ERRORS:
         return Advice.of(advised.skip_transaction(replica.key, dry_runs.get_channel_argument(channel.name, replica)))
@@ -189,7 +180,7 @@ def _advise_skip_or_rebuild(channel: ReplicationChannel, replica: Instance, inpu
 def advise_stopped_replicas(problem: Problem, source: Instance, inputs: DecisionInput) -> Advice:
     """Advise on the first replica of `source` whose channel was stopped without an error."""
     for replica in inputs.cluster.snapshot.direct_replicas(source.key):
-        for channel in replica.channels if replica.reading.last_check_valid else ():
+        for channel in replica.channels if replica.responds else ():
             if channel.source == source.key and is_stopped_by_hand(channel):
                 return advise_stopped_channel(Problem(problem.kind, replica.key, channel.name), replica, inputs)
     return problem.manual

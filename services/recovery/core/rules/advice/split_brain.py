@@ -9,18 +9,13 @@ from typing import Final
 
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
-from services.recovery.core.model.cluster.member import Member, is_receiving
+from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.situation import instance_of, list_sources_above
 from services.recovery.core.rules.advice import dry_runs, rejoin
 from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import Action, DecisionInput
-from services.shared.advice.advice import (
-    NO_ADVICE,
-    Advice,
-    Cost,
-    by_hand,
-)
+from services.shared.advice.advice import NO_ADVICE, Advice, Cost, by_hand
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -93,7 +88,7 @@ def _may_be_new_cluster(server: Instance, inputs: DecisionInput) -> bool:
     That is so if it is writable while the primary has stayed in service, or if both have their own replicas.
     """
     cluster, role = inputs.cluster, inputs.cluster.role_of(server.key)
-    is_top = server.reading.last_check_valid and not (is_receiving(server) or server.group)
+    is_top = server.responds and not (server.is_receiving or server.group)
     if not is_top or cluster.primary is None or server.cluster_id != cluster.cluster_id:
         return False
     if server.writable and cluster.is_led and not inputs.primary.has_restarted:
@@ -145,7 +140,7 @@ def _rank_for_adoption(members: Sequence[Member], inputs: DecisionInput) -> list
 
     def followers(member: Member) -> int:
         replicas = inputs.cluster.snapshot.direct_replicas(member.key) if member.takes_writes else ()
-        return sum(replica.reading.last_check_valid and replica.replicating for replica in replicas)
+        return sum(replica.is_replicating for replica in replicas)
 
     def rank(member: Member) -> tuple[bool, int, bool]:
         return dry_runs.lacks_nothing(member, members), followers(member), member.takes_writes

@@ -14,7 +14,6 @@ from services.shared.group_version import GroupVersion
 from services.shared.topology.identity import mariadb_server_uuid
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 
 def with_admissions(inputs: DecisionInput) -> DecisionInput:
@@ -89,7 +88,7 @@ def _update_location(member: Member, cluster: Cluster) -> MemberRecord:
     server = member.instance
     if server is None:
         return record
-    if server.flavor is Flavor.MARIADB:
+    if server.traits.lacks_server_uuid:
         is_derived = server.server_uuid in ("", mariadb_server_uuid(server.key, server.server_id))
         if cluster.group_version < GroupVersion.V0_3 and not is_derived:
             return record  # Without its server ID, other nodes would not recognize it at the new endpoint.

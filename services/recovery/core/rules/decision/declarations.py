@@ -24,7 +24,7 @@ from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.extra_transactions import Has, Unknown, compare
 from services.shared.mysql.gtid import GtidSet
 from services.shared.replication.upstreams import channel_of, described, options_of, why_immovable, written_by
-from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
+from services.shared.topology.channel import ReplicationFilters, Upstream, UpstreamState
 from services.shared.topology.drift import drift_text, handling_of, why_loss_hidden
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -97,7 +97,7 @@ def declare_resume(record: ClusterRecord, servers: Sequence[Instance]) -> Declar
     else:
         declaration = _declare_new_primary(record, servers, writer)
 
-    readings = {server.server_uuid: server for server in servers if server.reading.last_check_valid}
+    readings = {server.server_uuid: server for server in servers if server.responds}
     notes = [] if writer is None else [as_primary(record, writer)]
     for member in record.members:
         # Skip the primary: the writer or, without one, the recorded primary.
@@ -145,7 +145,7 @@ def _declare_primary_stays(record: ClusterRecord, servers: Sequence[Instance], p
     if not contenders:
         return Declaration((f"{primary.key} is already the primary",))
     _require_reachable_and_complete(record, primary)
-    readings = {server.server_uuid: server for server in servers if server.reading.last_check_valid}
+    readings = {server.server_uuid: server for server in servers if server.responds}
     abandoned = {}
     for member in contenders:
         reading = readings.get(member.server_uuid)
@@ -178,7 +178,7 @@ def _declare_new_primary(record: ClusterRecord, servers: Sequence[Instance], suc
             Advice.of(advised.reset_replication(successor.key)) | Advice.of(advised.read_only(successor.key, on=True)),
         )
 
-    readings = {server.server_uuid: server for server in others if server.reading.last_check_valid}
+    readings = {server.server_uuid: server for server in others if server.responds}
     abandoned = {}
     for member in record.members:
         reading = readings.get(member.server_uuid)
@@ -312,7 +312,7 @@ def declare_upstream_accepted(
     `password_name` selects the file with the channel's password. With `skip_login_check`, no node tests that password.
     """
     upstream = _find_upstream(record, name)
-    holders = (server for server in servers if server.reading.last_check_valid and channel_of(server, upstream))
+    holders = (server for server in servers if server.responds and channel_of(server, upstream))
     # False sorts first, so the primary is preferred.
     holder = min(holders, key=lambda server: server.server_uuid != record.server_uuid, default=None)
     channel = (holder and channel_of(holder, upstream)) or upstream.channel
@@ -400,7 +400,7 @@ def declare_server_forgotten(record: ClusterRecord, servers: Sequence[Instance],
     if any(member.role is Role.PRIMARY for member in named_members):
         if len(record.members) > len(named_members) or any(other.key != endpoint for other in servers):
             raise DeclarationRefused(f"{endpoint} is the primary: replace it first, or forget the whole cluster")
-    elif server is not None and server.reading.last_check_valid and (source := _find_active_source(server, servers)):
+    elif server is not None and server.responds and (source := _find_active_source(server, servers)):
         raise DeclarationRefused(
             f"{endpoint} still replicates from {source}, so it may acknowledge commits, and would be discovered again",
             by_hand("stop the server first") | Advice.of(advised.reset_replication(endpoint)),
@@ -419,7 +419,7 @@ def declare_cluster_forgotten(record: ClusterRecord) -> Declaration:
 
 
 def _require_reachable_and_complete(record: ClusterRecord, server: Instance) -> None:
-    if not server.reading.last_check_valid:
+    if not server.responds:
         raise DeclarationRefused(f"{server.key} does not respond: {server.reading.error}")
     member = record.member(server.server_uuid)
     if member is not None and member.role is Role.COPYING:
@@ -429,7 +429,7 @@ def _require_reachable_and_complete(record: ClusterRecord, server: Instance) -> 
 def _find_active_source(server: Instance, others: Collection[Instance]) -> InstanceKey | None:
     """Return the first of `others` from which `server` receives, or to which it tries to connect."""
     keys = {other.key for other in others}
-    active = (channel.source for channel in server.channels if channel.io_state is not ThreadState.OFF)
+    active = (channel.source for channel in server.channels if not channel.is_receiver_stopped)
     return next((source for source in active if source in keys), None)
 
 

@@ -61,7 +61,7 @@ def _is_followed(snapshot: TopologySnapshot, primary: Instance) -> bool:
     if group is not None and group.role is GroupMemberRole.PRIMARY and group.state is GroupMemberState.ONLINE:
         return True
     replicas = snapshot.direct_replicas(primary.key)
-    return any(replica.reading.last_check_valid and replica.replicating for replica in replicas)
+    return any(replica.is_replicating for replica in replicas)
 
 
 def keeps_primary(finding: Finding, snapshot: TopologySnapshot, record: ClusterRecord | None) -> bool:
@@ -145,7 +145,7 @@ def find_primary_to_replace(
 
 def _find_dead_sources(cluster_id: str, snapshot: TopologySnapshot) -> list[InstanceKey]:
     sources = sorted({source for member in snapshot.members(cluster_id) for source in member.sources})
-    return [key for key in sources if not instance_of(snapshot, key).reading.last_check_valid]
+    return [key for key in sources if not instance_of(snapshot, key).responds]
 
 
 _LOG_DELAY: Final = timedelta(seconds=10)

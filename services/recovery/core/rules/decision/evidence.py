@@ -13,7 +13,6 @@ from services.recovery.core.model.servers.positions import (
     try_parse_gtids,
 )
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.safety.loss_bounds import flushes_each_commit
 from services.recovery.core.procedures.safety.no_avoidable_loss import (
     find_abandoned,
     find_complete_original,
@@ -71,7 +70,7 @@ def find_witnesses(inputs: DecisionInput) -> list[Instance]:
     """Return the replicas that could confirm a failure of the primary: they respond, and were not promoted."""
     promoted = {member.key for member in inputs.cluster.contenders}
     replicas = inputs.cluster.snapshot.direct_replicas(inputs.primary.key)
-    return [replica for replica in replicas if replica.reading.last_check_valid and replica.key not in promoted]
+    return [replica for replica in replicas if replica.responds and replica.key not in promoted]
 
 
 def find_manual_candidates(inputs: DecisionInput) -> list[Member]:
@@ -208,7 +207,7 @@ def may_have_lost_unseen(primary: Member) -> bool:
     Even a replica that no node has reached for a long time may have received and acknowledged those commits.
     """
     reading = primary.reading
-    return reading is not None and reading.group is None and primary.has_restarted and not flushes_each_commit(reading)
+    return reading is not None and reading.group is None and primary.has_restarted and not reading.flushes_each_commit
 
 
 def _has_waited_for_replicas(primary: Instance, inputs: DecisionInput) -> bool:

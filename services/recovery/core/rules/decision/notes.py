@@ -44,12 +44,7 @@ from services.recovery.core.procedures.changes.procedure import has_left_only_a_
 from services.recovery.core.procedures.discarded_gtids import get_gtids_discarded_by_copy
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.procedures.safety.unacknowledged import find_unacknowledged_at_fence
-from services.shared.mysql.extra_transactions import (
-    Same,
-    Unknown,
-    compare,
-    why_cannot_catch_up,
-)
+from services.shared.mysql.extra_transactions import Same, Unknown, compare, why_cannot_catch_up
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.drift import Cause, Drift, Drifts
 from services.shared.topology.instance import Instance
@@ -466,7 +461,7 @@ def _choose_role_after_fence(role: Role, run: Run) -> Role:
     needs a check of its rows, or is a `replica` or `copying`.
     """
     recovery = run.recovery
-    is_compared = recovery.last_step(StepKind.VERIFY) is not None and run.successor.reading.last_check_valid
+    is_compared = recovery.last_step(StepKind.VERIFY) is not None and run.successor.responds
     if not is_compared or recovery.loss is None or role in (Role.REPLICA, Role.COPYING):
         return role
     comparison = compare(run.situation().as_writer(run.old_primary), run.successor)

@@ -20,14 +20,7 @@ from services.recovery.core.rules.decision.declarations import Declaration, list
 from services.recovery.core.rules.decision.notes import renew_record
 from services.recovery.core.rules.decision.standbys import find_roots
 from services.shared.advice.advice import Advice, by_hand
-from services.shared.mysql.extra_transactions import (
-    Has,
-    Same,
-    Unknown,
-    compare,
-    newest_by_server,
-    why_cannot_catch_up,
-)
+from services.shared.mysql.extra_transactions import Has, Same, Unknown, compare, newest_by_server, why_cannot_catch_up
 from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance, is_endpoint
 from services.shared.topology.key import InstanceKey
@@ -75,7 +68,7 @@ def declare_standby(
         raise DeclarationRefused("a cluster with a co-primary has no standby, and a standby has neither of them")
     _require_reversible(record, primary, top, (*servers, *joining))
     diverged = set() if is_attached(top, servers) else _find_diverged(primary, joining, alias, rebuild=rebuild)
-    if diverged and primary.flavor is Flavor.MARIADB and record.member(top.server_uuid) is None and not force:
+    if diverged and primary.traits.has_gtid_positions and record.member(top.server_uuid) is None and not force:
         raise DeclarationRefused(
             f"MariaDB's GTIDs do not prove that {top.key} has been a copy of {alias}, because unrelated clusters may"
             f" use the same server IDs: check both names with --force --plan; --force then replaces all data of {name}"
@@ -127,7 +120,7 @@ def _require_reversible(record: ClusterRecord, primary: Instance, top: Instance,
     for server in servers:
         if server.group is not None:
             raise DeclarationRefused(f"{server.key} belongs to a Galera cluster or a replication group")
-        if server.reading.last_check_valid and (refusal := _why_no_gtid(server, primary)):
+        if server.responds and (refusal := _why_no_gtid(server, primary)):
             raise DeclarationRefused(f"a standby needs GTIDs on all servers; {server.key}: {refusal}")
     for source in (primary, top):
         # Only intended drift, such as a filter, is refused. Other drift is reported, and stays in the member's record.
@@ -147,7 +140,7 @@ def _require_reversible(record: ClusterRecord, primary: Instance, top: Instance,
 
 
 def _why_no_gtid(server: Instance, primary: Instance) -> str:
-    if server.flavor is Flavor.MYSQL and server.gtid_mode.upper() != "ON":
+    if server.may_lack_gtid_mode:
         return f"its gtid_mode is {server.gtid_mode or 'not known'}"
     return why_no_gtid(server, next(iter(server.sources), primary.key), primary.flavor or Flavor.MYSQL)
 
@@ -170,7 +163,7 @@ def _find_diverged(primary: Instance, joining: Sequence[Instance], alias: str, *
                 f" {', '.join(str(server.key) for server in joining)} with a copy of {alias}"
             )
         return {server.key for server in joining}
-    responding = (server for server in joining if rebuild and server.reading.last_check_valid)
+    responding = (server for server in joining if rebuild and server.responds)
     return {server.key for server in responding if compare(server, primary) != Same()}
 
 
@@ -199,7 +192,7 @@ def describe_rebuild(member: MemberRecord, server: Instance, primary: Instance, 
     Raise `DeclarationRefused` if the server has diverged, and has data without any GTID history in common with
     `primary`.
     """
-    are_read = server.reading.last_check_valid and primary.reading.last_check_valid
+    are_read = server.responds and primary.responds
     has_own_data = member.role is Role.DIVERGED and server.executed_gtid_set
     if are_read and has_own_data and not _have_common_history(server, primary):
         raise DeclarationRefused(
@@ -249,11 +242,7 @@ def find_primary_to_release(record: ClusterRecord, servers: Sequence[Instance], 
         raise DeclarationRefused(f"{name} has the primary: switch over to {record.standbys[0]} first")
     standby_members = {member.server_uuid: member for member in record.members if member.subcluster == name}
     top = next(iter(find_roots(record, [server for server in servers if server.server_uuid in standby_members])), None)
-    if (
-        top is None
-        or not top.reading.last_check_valid
-        or standby_members[top.server_uuid].role not in (Role.REPLICA, Role.LEFT)
-    ):
+    if top is None or not top.responds or standby_members[top.server_uuid].role not in (Role.REPLICA, Role.LEFT):
         raise DeclarationRefused(f"{name} has no working primary", by_hand("forget the servers that are gone"))
     branch = {server.server_uuid: server for server in list_branch(top, servers)}
     if outside_branch := next(

@@ -16,21 +16,14 @@ from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.situation import Situation, describe_unreachable, instance_of
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.plan import PlanRefusal
-from services.recovery.core.model.servers.positions import (
-    find_channel,
-    get_executed,
-    get_lag,
-    get_received,
-    subtract_if_known,
-)
+from services.recovery.core.model.servers.positions import get_executed, get_received, subtract_if_known
 from services.recovery.core.model.servers.record import ClusterRecord
-from services.recovery.core.model.servers.replicate_from import get_configured_delay, why_not_replicate_from
+from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.candidates.eligibility import why_no_source
 from services.recovery.core.procedures.safety.durability import applier_waits_forever
 from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row
 from services.shared.registry.policy import Mode
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
@@ -64,7 +57,7 @@ def find_roots(record: ClusterRecord | None, servers: Sequence[Instance]) -> lis
     keys = {server.key for server in servers}
 
     def rank(top: Instance) -> tuple[object, ...]:
-        is_following = top.reading.last_check_valid and bool(top.sources)
+        is_following = top.responds and bool(top.sources)
         replica_count = sum(top.key in server.sources for server in servers)
         return not is_following, not _can_lead(record, top), -replica_count, top.promotion_rule.value, top.key
 
@@ -78,7 +71,7 @@ def _can_lead(record: ClusterRecord | None, server: Instance) -> bool:
     """
     is_clean = server.read_only is True and not server.errant_gtid_set
     member = None if record is None else record.member(server.server_uuid)
-    return is_clean and not (why_no_source(server) or get_configured_delay(server) or drift_of(member, server))
+    return is_clean and not (why_no_source(server) or server.configured_delay or drift_of(member, server))
 
 
 # The topology.
@@ -133,7 +126,7 @@ def _is_movable(inputs: DecisionInput, server: Member) -> bool:
     if applier_waits_forever(inputs.cluster.snapshot, reading):
         return False
     (channel,) = reading.channels
-    is_running = channel.io_state is not ThreadState.OFF and channel.sql_state is ThreadState.ON
+    is_running = not channel.is_receiver_stopped and channel.is_applying
     is_movable = is_running and channel.gtid_positioning and not reading.errant_gtid_set
     return is_movable and inputs.policy_of(server.key).mode is Mode.ACT
 
@@ -165,22 +158,22 @@ def describe_standbys(record: ClusterRecord, snapshot: TopologySnapshot, *, coun
 
 
 def _why_not_following(top: Instance, primary: Instance) -> str:
-    channel = find_channel(top, primary.key)
+    channel = top.channel_from(primary.key)
     if unreachable := describe_unreachable(top):
         return f"{top.key} {unreachable}"
     if channel is None:
         return f"{top.key} does not replicate from {primary.key}"
-    if channel.io_state is not ThreadState.ON:
+    if not channel.is_receiving:
         return f"{top.key} receives nothing from {primary.key}"
     return "" if channel.replicating else f"{top.key} does not apply what it receives"
 
 
 def _get_data_age(top: Instance, primary: Instance) -> timedelta | None:
     """Return the lag of a replica; without a connection, the time since its last heartbeat."""
-    channel = find_channel(top, primary.key)
-    if channel is None or not top.reading.last_check_valid:
+    channel = top.channel_from(primary.key)
+    if channel is None or not top.responds:
         return None
-    return get_lag(top, primary.key) if channel.io_state is ThreadState.ON else channel.heartbeat_age
+    return top.lag_behind(primary.key) if channel.is_receiving else channel.heartbeat_age
 
 
 def _count_missing_transactions(
@@ -192,7 +185,7 @@ def _count_missing_transactions(
     """
     primary = snapshot.known_as(record.endpoint)
     replaced = {snapshot.known_as(member.endpoint) for member in record.members if member.role in REPLACED}
-    holders = (server for server in servers if server.reading.last_check_valid and server.key not in replaced)
+    holders = (server for server in servers if server.responds and server.key not in replaced)
     copies = [
         gtids for server in holders if (gtids := get_received(server, next(iter(server.sources), primary))) is not None
     ]
@@ -223,9 +216,9 @@ def choose_standby_successor(situation: Situation, standby: str) -> InstanceKey:
         remedy = f"name {' or '.join(standbys)}" if standbys else "name a replica as HOST:PORT"
         raise PlanRefused(primary, PlanRefusal.SUCCESSOR_NOT_INDICATED, f"{standby} is no standby of it: {remedy}")
 
-    candidates = {replica.key for replica in situation.replicas if replica.reading.last_check_valid}
+    candidates = {replica.key for replica in situation.replicas if replica.responds}
     standby_servers = (server for server in situation.servers if cluster.standby_of(server.key) == standby)
-    responding = [server for server in standby_servers if server.reading.last_check_valid]
+    responding = [server for server in standby_servers if server.responds]
     tops = [top for top in find_roots(cluster.record, responding) if top.key in candidates]
     if not tops:
         reason = f"no responding member of {standby} replicates from {primary}"

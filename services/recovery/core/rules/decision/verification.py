@@ -22,7 +22,6 @@ from services.recovery.core.model.cluster.skips import (
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.servers.inventory import Table
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, RecordUpdate, StopCause
-from services.recovery.core.model.servers.replicate_from import get_configured_delay, list_filters
 from services.recovery.core.model.verification import (
     MAX_KEYS,
     Chunk,
@@ -215,11 +214,11 @@ def why_incomparable(cluster: Cluster, member: Member) -> str:
     path = _list_replication_chain(cluster, member)
     for server in path:
         subject = "it" if server is member.instance else f"its source {server.key}"
-        if not server.reading.last_check_valid:
+        if not server.responds:
             return f"{subject} does not respond"
         if len(server.sources) != 1 or not server.replicating:
             return f"{subject} has several sources" if server.sources[1:] else f"{subject} does not replicate"
-        if get_configured_delay(server):
+        if server.configured_delay:
             return f"{subject} is a delayed replica"
     if not path or cluster.primary is None or cluster.primary.key not in path[-1].sources:
         return "it is not known to replicate from the primary"
@@ -229,7 +228,7 @@ def why_incomparable(cluster: Cluster, member: Member) -> str:
 
 def shares_gtids(replica: Instance, primary: Instance) -> bool:
     """Return whether a replica's progress can be compared with its primary's by GTID: same flavor, and GTIDs on."""
-    return replica.flavor is primary.flavor and not primary.allows_anonymous
+    return replica.has_flavor_of(primary) and not primary.allows_anonymous
 
 
 def _list_replication_chain(cluster: Cluster, member: Member) -> list[Instance]:
@@ -327,7 +326,7 @@ def select_tables(
 def skip_filtered_table(cluster: Cluster, member: Member, table: Table) -> Chunk | None:
     """Return the result "not compared" if a replication filter keeps `table` from a replica; None = no filter does."""
     for server in _list_replication_chain(cluster, member):
-        if any(filters is not None and filters.exclude(*table) for filters in list_filters(server)):
+        if any(filters is not None and filters.exclude(*table) for filters in server.filters):
             return Chunk(result=TableResult(str(table), False, f"a replication filter of {server.key} excludes it"))
     return None
 
