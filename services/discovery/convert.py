@@ -11,10 +11,11 @@ from primacy.consensus.v1 import journal_pb2
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
-from services.discovery.core.model import DirectoryEntry, ForgottenMember, PoolState, RecordedMember, Status
+from services.discovery.core.model import DirectoryEntry, PoolState, RecordedMember, Status
 from services.discovery.core.topology.history import HistoryEvent
 from services.discovery.core.topology.naming import HostName
 from services.discovery.core.topology.selection import InstanceFilter
+from services.shared.group.convert import forgotten_from_proto
 from services.shared.mapping import duration_to_proto, mapping, time_from_proto
 from services.shared.runtime.clock import wall_clock_step, wall_now
 from services.shared.runtime.rpc.timestamps import shifted
@@ -78,9 +79,6 @@ def progress_to_response(revision: int, staleness: timedelta) -> pb.WatchTopolog
     return pb.WatchTopologyResponse(revision=revision, progress=pb.Progress(staleness=span))
 
 
-_forgotten_from_proto = mapping(ForgottenMember, journal_pb2.ForgottenMember)[1]
-
-
 def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEntry:
     """Return what discovery needs of the record of a cluster."""
     primary = record.primary
@@ -103,7 +101,7 @@ def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEn
         members=members,
         writes_closed=primary.writes_closed,
         endpoint=key_from_proto(primary.endpoint) if primary.endpoint and record.members else None,
-        forgotten=tuple(map(_forgotten_from_proto, record.forgotten)),
+        forgotten=tuple(map(forgotten_from_proto, record.forgotten)),
         upstreams=tuple(map(upstream_from_proto, record.upstreams)),
         replica_uuids=tuple(
             member.server_uuid

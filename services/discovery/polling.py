@@ -23,14 +23,7 @@ from typing import Final
 from services.discovery.background_tasks import Classifier, WriteProber, guarded
 from services.discovery.confirmation_probes import ConfirmationProbes
 from services.discovery.core.detectors.suspicion import find_suspects
-from services.discovery.core.model import (
-    Delta,
-    ForgottenMember,
-    ProbeDepth,
-    ProbeFailure,
-    ProbeResult,
-    Status,
-)
+from services.discovery.core.model import Delta, ProbeDepth, ProbeFailure, ProbeResult, Status
 from services.discovery.core.probes.freshness import find_unseen_since
 from services.discovery.core.scheduling.baseline import Response
 from services.discovery.core.scheduling.first_round import FirstRound
@@ -59,6 +52,7 @@ from services.discovery.probe_calls import ProbeCalls, log_refused, not_understo
 from services.discovery.publisher import Publisher
 from services.discovery.settings import DiscoverySettings
 from services.discovery.watch import Watch
+from services.shared.group.record import ForgottenMember
 from services.shared.runtime.system import random_fraction
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -16,7 +16,6 @@ from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.inventory import Table
-from services.recovery.core.model.servers.record import SavedFlushing
 from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
 from services.recovery.core.procedures.engine.lease import LeaseGuard
@@ -24,6 +23,7 @@ from services.recovery.execute import session as port
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import RetryPolicy
+from services.shared.group.record import SavedFlushing
 from services.shared.mysql.binlog import listed_earlier_gtids
 from services.shared.mysql.commit_waits import committed_position
 from services.shared.mysql.dialect import Dialect

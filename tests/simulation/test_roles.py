@@ -72,7 +72,7 @@ def recovery_node(fleet: Fleet) -> RecoveryNode:
 def roles(fleet: Fleet) -> dict[str, str]:
     """Return the roles in the record of the first cluster, by the first part of the host name."""
     record = recovery_node(fleet).state.primaries[fleet.clusters[0].cluster_id]
-    return {member.endpoint.host.partition(".")[0]: member.role.value for member in record.members}
+    return {member.endpoint.host.partition(".")[0]: str(member.role) for member in record.members}
 
 
 def drift(fleet: Fleet) -> dict[str, list[Cause]]:

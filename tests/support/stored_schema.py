@@ -16,7 +16,7 @@ from services.agent.memory import Facts
 from services.consensus.core.raft.model import RaftMember
 from services.consensus.core.state import rows
 from services.consensus.core.state.added_fields import added_in
-from services.consensus.core.state.clusters import ClusterRecord
+from services.consensus.core.state.clusters import StoredCluster
 from services.consensus.core.state.commands import Command
 from services.consensus.core.state.directory import Restore
 from services.consensus.core.state.lease_table import LeaseGrant
@@ -30,7 +30,7 @@ Schema = dict[str, dict[str, Any]]
 
 STORED_TYPES: Final[Mapping[str, Any]] = {
     "command": Command,
-    "cluster": ClusterRecord,
+    "cluster": StoredCluster,
     "row lease": LeaseGrant,
     "row recovery": RecoveryRecord,
     "row request": RequestRecord,

@@ -17,21 +17,17 @@ from msgspec.structs import replace
 from primacy.consensus.v1 import cluster_pb2, journal_pb2, lease_pb2, primary_pb2, state_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb
 
-from services.consensus.core.state.clusters import ClusterRecord, Drain, ForgottenMember, ServerEffect
+from services.consensus.core.state.clusters import StoredCluster
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     AdoptRecovery,
     CloseRecovery,
-    Closure,
     ClusterMember,
-    EffectKind,
     NoteStop,
-    Pause,
     Phase,
     PublishPrimary,
     RecordSteps,
     RegisterRecovery,
-    Role,
     StepWrite,
     UpdateCluster,
 )
@@ -39,10 +35,13 @@ from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.core.state.recovery_record import Acknowledgement, Hold, RecoveryRecord, StepRecord, StopRecord
 from services.consensus.lease_holders import Validity
-from services.shared.mapping import duration_from_proto, mapping, milliseconds_to_duration, milliseconds_to_time
+from services.shared.group.convert import closure_from_proto, drain_to_proto, pause_from_proto
+from services.shared.group.record import MAX_POSITION, Closure, EffectKind
+from services.shared.mapping import duration_from_proto, mapping, milliseconds_to_time
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.rpc.requests import key_from_request
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 
 MAX_DATA_BYTES: Final = 256 * 1024
 MAX_TEXT: Final = 255
@@ -51,7 +50,6 @@ MAX_INSTANCE: Final = 263
 """`host:port`; an IPv6 address is in brackets."""
 MAX_STEPS: Final = 1_000
 MAX_STATEMENT: Final = 1_000
-MAX_POSITION: Final = 16_000
 _MAX_DRAIN_MS: Final = 10_000
 _ROLES: Final = frozenset(role.value for role in Role)
 _EFFECTS: Final = frozenset(kind.value for kind in EffectKind)
@@ -164,7 +162,7 @@ def update_from_proto(request: journal_pb2.UpdateClusterRequest) -> UpdateCluste
         text_from_request(request.pause.owner, "pause.owner")
         text_from_request(request.pause.reason, "pause.reason", longest=MAX_STATEMENT)
         _check_time(request.pause.end_time.seconds, "pause.end_time")
-        return replace(command, pause=_pause_from_proto(request.pause))
+        return replace(command, pause=pause_from_proto(request.pause))
     return replace(command, pause=None) if request.resume else command
 
 
@@ -224,7 +222,7 @@ def _closure_from_request(request: journal_pb2.RegisterRecoveryRequest) -> Closu
     text_from_request(request.closure.owner, "closure.owner", required=False, longest=MAX_STATEMENT)
     text_from_request(request.closure.reason, "closure.reason", required=False, longest=MAX_STATEMENT)
     _check_time(request.closure.begin_time.seconds, "closure.begin_time")
-    return _closure_from_proto(request.closure)
+    return closure_from_proto(request.closure)
 
 
 def adopt_from_proto(request: journal_pb2.AdoptRecoveryRequest) -> AdoptRecovery:
@@ -356,25 +354,21 @@ def primary_to_proto(primary: PublishedPrimary, alias: str = "") -> primary_pb2.
 
 
 _member_from_proto = mapping(ClusterMember, cluster_pb2.ClusterMember, names={"next_try_ms": "next_try_time"})[1]
-_pause_from_proto = mapping(Pause, cluster_pb2.Pause, names={"end_ms": "end_time"})[1]
-_closure_from_proto = mapping(Closure, cluster_pb2.Closure, names={"begin_ms": "begin_time"})[1]
-mapping(ForgottenMember, journal_pb2.ForgottenMember, names={"forget_ms": "forget_time"})
-mapping(ServerEffect, cluster_pb2.ServerEffect, names={"write_ms": "write_time"})
 _cluster_to_proto = mapping(
-    ClusterRecord,
+    StoredCluster,
     journal_pb2.ClusterRecord,
     names={"cluster_id": "", "drain": "", "upstreams": "", "planned_work": "", "degrade_ms": "degrade_time"},
     without=("primary", "upstreams", "planned_work"),
 )[0]
 
 
-def restored_cluster_to_proto(record: ClusterRecord) -> journal_pb2.ClusterRecord:
+def restored_cluster_to_proto(record: StoredCluster) -> journal_pb2.ClusterRecord:
     message = _cluster_to_proto(record)
     message.primary.cluster_id = record.cluster_id
     return message
 
 
-def cluster_to_proto(primary: PublishedPrimary, record: ClusterRecord) -> journal_pb2.ClusterRecord:
+def cluster_to_proto(primary: PublishedPrimary, record: StoredCluster) -> journal_pb2.ClusterRecord:
     message = _cluster_to_proto(record)
     if record.planned_work:
         message.planned_work.ParseFromString(record.planned_work)
@@ -387,7 +381,7 @@ def cluster_to_proto(primary: PublishedPrimary, record: ClusterRecord) -> journa
     return message
 
 
-def subclusters_to_proto(record: ClusterRecord) -> list[primary_pb2.Subcluster]:
+def subclusters_to_proto(record: StoredCluster) -> list[primary_pb2.Subcluster]:
     return [
         primary_pb2.Subcluster(
             name=name,
@@ -396,14 +390,6 @@ def subclusters_to_proto(record: ClusterRecord) -> list[primary_pb2.Subcluster]:
         )
         for name, members in record.subclusters.items()
     ]
-
-
-def drain_to_proto(drain: Drain, remaining_ms: int | None = None) -> primary_pb2.Drain:
-    return primary_pb2.Drain(
-        log_index=drain.log_index,
-        end_time=milliseconds_to_time(drain.end_ms),
-        remaining=None if remaining_ms is None else milliseconds_to_duration(remaining_ms),
-    )
 
 
 mapping(Acknowledgement, journal_pb2.Acknowledgement, names={"write_ms": "time"})

@@ -14,8 +14,9 @@ from primacy.consensus.v1 import primary_pb2_grpc
 from services.consensus.api import convert
 from services.consensus.api.journal_server import watch_changes
 from services.consensus.app import ConsensusApp
-from services.consensus.core.state.clusters import Drain
 from services.consensus.core.state.directory import PublishedPrimary
+from services.shared.group.convert import drain_to_proto
+from services.shared.group.record import Drain
 from services.shared.runtime.clock import monotonic_s, wall_clock_ms
 from services.shared.runtime.errors import DomainError, NoLeader, NotLeader
 from services.shared.runtime.rpc.paging import page_of
@@ -146,7 +147,8 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
         message.subclusters.extend(convert.subclusters_to_proto(record))
         message.writes_closed = record.closure is not None
         if drain := self._drain_of(primary):
-            message.drain.CopyFrom(convert.drain_to_proto(drain, drain.remaining_ms(wall_clock_ms())))
+            message.drain.CopyFrom(drain_to_proto(drain))
+            message.drain.remaining.FromMilliseconds(drain.remaining_ms(wall_clock_ms()))
         return message
 
     def _drain_of(self, primary: PublishedPrimary) -> Drain | None:

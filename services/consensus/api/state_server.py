@@ -15,7 +15,7 @@ from services.consensus.api.registry_requests import KINDS, record_from_request,
 from services.consensus.api.registry_server import RegistryServicer, read_registry
 from services.consensus.app import ConsensusApp
 from services.consensus.core.errors import ItemUnknown, KeyRefused
-from services.consensus.core.state.clusters import ClusterRecord
+from services.consensus.core.state.clusters import StoredCluster
 from services.consensus.core.state.commands import Origin
 from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.registry import Item, Registry
@@ -40,7 +40,7 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
         machine, cluster_id = self._app.loop.machine, primary.cluster_id
         is_current = machine.directory.get(cluster_id) == primary
         record = convert.cluster_to_proto(
-            primary, machine.clusters.get(cluster_id) if is_current else ClusterRecord(cluster_id)
+            primary, machine.clusters.get(cluster_id) if is_current else StoredCluster(cluster_id)
         )
         return pb.PublishPrimaryResponse(primary=record.primary, record=record)
 

@@ -270,7 +270,7 @@ def _semi_sync(instance: Instance) -> Span:
 
 def notes(instance: Instance, parent: InstanceKey | None, known: Collection[InstanceKey]) -> Line:
     """Return problems, unusual settings, and a role or relations that the tree below `parent` cannot show."""
-    role = [warn(f"role: {instance.role.value}")] if instance.role and instance.role not in _SHOWN_BY_TREE else []
+    role = [warn(f"role: {instance.role}")] if instance.role and instance.role not in _SHOWN_BY_TREE else []
     return (*role, *_graph_notes(instance, parent, known), *_problem_notes(instance), *_setting_notes(instance))
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
+from services.shared.group.record import ForgottenMember
 from services.shared.runtime.errors import DomainError
 from services.shared.topology.channel import Upstream
 from services.shared.topology.drift import Drifts
@@ -107,15 +108,6 @@ class QueryResults:
 
     rows: Mapping[str, Sequence[Mapping[str, Any]]]
     gaps: tuple[ReadingGap, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class ForgottenMember:
-    """A server that an operator has removed from its cluster, with the time of the removal."""
-
-    server_uuid: str
-    key: InstanceKey
-    forget_time: datetime
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,9 +10,9 @@ from primacy.recovery.v1 import cluster_pb2 as pb
 from primacy.recovery.v1 import cluster_pb2_grpc
 
 from services.recovery.controller.declarations import Declarations, Outcome, ReleaseTerms
-from services.recovery.core.model.servers.record import Pause
 from services.recovery.messages.convert import roles_to_proto, standby_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
+from services.shared.group.record import Pause
 from services.shared.mysql.gtid import abbreviated
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InvalidField
@@ -36,7 +36,7 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
     async def PauseCluster(self, request: pb.PauseClusterRequest, context: Any) -> pb.PauseClusterResponse:
         given = fields_from_request(request, "cluster", "reason")
         end_time = utc_now() + _duration(request.duration) if request.HasField("duration") else None
-        pause = Pause(_owner(given["owner"]), _stripped(given["reason"], "reason"), end_time)
+        pause = Pause.until(_owner(given["owner"]), _stripped(given["reason"], "reason"), end_time)
         outcome = await self._declarations.pause(request.cluster, pause, dry_run=request.validate_only)
         return pb.PauseClusterResponse(declaration=_to_proto(outcome))
 

@@ -33,10 +33,8 @@ from services.recovery.core.procedures.safety.closed_writes import get_requested
 from services.recovery.core.procedures.switchover import get_client_wait
 from services.recovery.core.rules.decision.gates import parse_consensus_refusal
 from services.recovery.messages.convert import (
-    closure_to_proto,
     lease_from_proto,
     members_to_proto,
-    pause_to_proto,
     planned_work_to_proto,
     primary_from_proto,
     record_from_proto,
@@ -46,6 +44,7 @@ from services.recovery.messages.convert import (
     upstreams_to_proto,
 )
 from services.recovery.ports import JournalRefused, JournalUnavailable, LeaseRefused
+from services.shared.group.convert import closure_to_proto, pause_to_proto
 from services.shared.mapping import duration_to_proto
 from services.shared.runtime.errors import (
     DependencyUnavailable,

@@ -21,7 +21,7 @@ from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.cluster.situation import instance_of
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
-from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, Pause, RecordUpdate
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.procedures.changes.release import (
     describe_option_file,
     describe_remaining_settings,
@@ -37,6 +37,7 @@ from services.recovery.core.rules.decision.standbys import (
     list_subcluster_servers,
 )
 from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
+from services.shared.group.record import Pause
 from services.shared.group_version import GroupVersion
 from services.shared.registry.items import moment
 from services.shared.replication.upstreams import channel_of
@@ -578,7 +579,7 @@ class Declarations:
             for server in members:
                 self._node.policies.require(cluster_id, server.key)
             if not self._idle(record).is_paused(end_time := utc_now() + _RELEASE_PAUSE):
-                pause = Pause(terms.owner, "the cluster is being forgotten", end_time)
+                pause = Pause.until(terms.owner, "the cluster is being forgotten", end_time)
                 await self._apply(record, Declaration((), RecordUpdate(pause=pause)), dry_run=False)
         stays_read_only = {server.key: server.key != primary and not server.leads for server in members}
         return await self.release(stays_read_only, terms, dry_run=dry_run)

@@ -479,7 +479,7 @@ class RecoveryApp:
         self._state.change_primaries([stored], first=False)
         for member in stored.members:
             if (before := record.member(member.server_uuid)) is None or before.role is not member.role:
-                facts = {"cluster": record.cluster_id, "instance": str(member.endpoint), "role": member.role.value}
+                facts = {"cluster": record.cluster_id, "instance": str(member.endpoint), "role": str(member.role)}
                 log.info("recovery.role_noted", extra=facts)
 
     def blocked(self, cluster: str) -> list[BlockedFinding]:

@@ -29,13 +29,14 @@ from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.servers.option_files import OptionFile
-from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, Pause
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
 from services.recovery.core.procedures.safety.degradation import compute_stall_time
 from services.recovery.core.procedures.safety.loss_bounds import choose_previous_reading
 from services.recovery.core.procedures.safety.other_groups import OtherGroup
 from services.recovery.core.rules.decision.attempts import MATCH_ALL, RecoveryFilter
+from services.shared.group.record import Pause
 from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now
 from services.shared.runtime.errors import ClusterUnknown, InvalidField

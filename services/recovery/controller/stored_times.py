@@ -19,9 +19,11 @@ from datetime import UTC, datetime
 from primacy.consensus.v1.registry_pb2 import DurabilityState, Policy
 
 from services.recovery.core.model.recovery import JournalRecord
-from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, ServerEffect
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.rules.decision.notes import UNTIL_ACKNOWLEDGED
+from services.shared.group.record import ServerEffect, unix_ms_of
 from services.shared.registry.items import Registry
+from services.shared.topology.value import altered
 
 
 def with_stable_journal_times(record: JournalRecord, known: JournalRecord | None, now: datetime) -> JournalRecord:
@@ -35,7 +37,7 @@ def with_stable_journal_times(record: JournalRecord, known: JournalRecord | None
 
 def with_stable_cluster_times(record: ClusterRecord, known: ClusterRecord | None, now: datetime) -> ClusterRecord:
     """Return the record of a cluster that has just arrived; `known` is its previous version."""
-    write_times = {_identity(effect): effect.write_time for effect in known.effects} if known else {}
+    write_times = {_identity(effect): effect.write_ms for effect in known.effects} if known else {}
     publish_time = known.publish_time if known and known.epoch == record.epoch else None
     degrade_time = known.degrade_time if known and known.epoch == record.epoch else None
     return replace(
@@ -43,7 +45,7 @@ def with_stable_cluster_times(record: ClusterRecord, known: ClusterRecord | None
         publish_time=_event_time(record.publish_time, publish_time, now),
         degrade_time=_event_time(record.degrade_time, degrade_time, now),
         effects=tuple(
-            replace(effect, write_time=write_times.get(_identity(effect), min(effect.write_time, now)))
+            altered(effect, write_ms=write_times.get(_identity(effect), min(effect.write_ms, unix_ms_of(now))))
             for effect in record.effects
         ),
         members=tuple(

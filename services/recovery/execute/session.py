@@ -28,12 +28,12 @@ from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.operations import Kill, Operation
 from services.recovery.core.model.servers.inventory import Table
-from services.recovery.core.model.servers.record import SavedFlushing
 from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
 from services.recovery.core.procedures.engine.lease import LeaseGuard, to_nanoseconds
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, is_transient
+from services.shared.group.record import SavedFlushing
 from services.shared.mysql.auth_plugins import AuthPlugin
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import InvalidResponse, MysqlError, ServerTimeout, StatementFailed

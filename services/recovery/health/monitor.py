@@ -81,8 +81,6 @@ from services.recovery.health.verdict import (
     list_causes,
 )
 from services.recovery.messages.convert import (
-    closure_to_proto,
-    pause_to_proto,
     planned_work_to_proto,
     promotion_to_proto,
     rehearsal_to_proto,
@@ -91,6 +89,7 @@ from services.recovery.messages.convert import (
 )
 from services.shared.advice.advice import Advice, WaitUntil
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
+from services.shared.group.convert import closure_to_proto, pause_to_proto
 from services.shared.mapping import duration_to_proto, time_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import Policy

@@ -43,17 +43,7 @@ from services.recovery.core.model.recovery import (
     Recovery,
     StoredInterruption,
 )
-from services.recovery.core.model.servers.record import (
-    MAX_POSITION,
-    Closure,
-    ClusterRecord,
-    Drain,
-    EffectKind,
-    MemberRecord,
-    Pause,
-    ServerEffect,
-    StopCause,
-)
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.steps.catalogue import get_command_class
 from services.recovery.core.model.verification import Verification
@@ -62,6 +52,8 @@ from services.recovery.core.procedures.engine.lease import LeaseState
 from services.recovery.core.rules.decision.attempts import Attempt
 from services.recovery.core.rules.decision.standbys import Standby
 from services.shared.advice.convert import advice_from_proto
+from services.shared.group.convert import closure_from_proto, effect_from_proto, effect_kind_to_proto, pause_from_proto
+from services.shared.group.record import MAX_POSITION
 from services.shared.mapping import (
     Pair,
     convert_with,
@@ -320,7 +312,6 @@ _PHASES: Final = {
 
 _interruption_from_proto = mapping(StoredInterruption, journal_pb2.Stop)[1]
 _acknowledgement_from_proto = mapping(Acknowledgement, journal_pb2.Acknowledgement, without=("log_index",))[1]
-mapping(Drain, primary_pb2.Drain, without=("remaining",))
 _primary_from_proto = mapping(
     ClusterRecord,
     primary_pb2.Primary,
@@ -332,12 +323,8 @@ _OPAQUE: Final = ("failed_kind", "acknowledged", "errant", "stop_cause")
 _member_to_proto, _member_from_proto = mapping(
     MemberRecord, cluster_pb2.ClusterMember, names=dict.fromkeys(_OPAQUE, ""), without=_OPAQUE
 )
-_effect_from_proto = mapping(ServerEffect, cluster_pb2.ServerEffect)[1]
-_effect_number = enum_mapping(EffectKind, cluster_pb2.ServerEffect.Kind.DESCRIPTOR)[0]
 _KINDS_BY_NAME: Final = {kind.value: kind for kind in RecoveryKind}
 _STOP_CAUSES: Final = {"": None, **{cause.value: cause for cause in StopCause}}
-pause_to_proto, _pause_from_proto = mapping(Pause, cluster_pb2.Pause)
-closure_to_proto, _closure_from_proto = mapping(Closure, cluster_pb2.Closure)
 roll_to_proto = mapping(Roll, cluster_pb2.Roll)[0]
 verification_to_proto = mapping(Verification, cluster_pb2.Verification)[0]
 planned_work_to_proto, _planned_work_from_proto = mapping(PlannedWork, cluster_pb2.PlannedWork)
@@ -350,7 +337,7 @@ def step_record_to_proto(step: Step) -> journal_pb2.StepRecord:
         hold=duration_to_proto(step.hold),
         data=step_to_proto(step, journal=True).SerializeToString(),
         instance="" if step.instance is None else str(step.instance),
-        effects=list(map(_effect_number, get_command_class(step).list_effects(step))),
+        effects=list(map(effect_kind_to_proto, get_command_class(step).list_effects(step))),
     )
 
 
@@ -414,9 +401,9 @@ def primary_from_proto(message: journal_pb2.ClusterRecord) -> ClusterRecord:
         message.primary,
         version=message.version,
         members=tuple(map(member_from_proto, message.members)),
-        effects=tuple(map(_effect_from_proto, message.effects)),
-        pause=_pause_from_proto(message.pause) if message.HasField("pause") else None,
-        closure=_closure_from_proto(message.closure) if message.HasField("closure") else None,
+        effects=tuple(map(effect_from_proto, message.effects)),
+        pause=pause_from_proto(message.pause) if message.HasField("pause") else None,
+        closure=closure_from_proto(message.closure) if message.HasField("closure") else None,
         degrade_time=time_from_proto(message.degrade_time) if message.HasField("degrade_time") else None,
         partner=message.partner,
         merged_into=message.merged_into,

@@ -5,7 +5,7 @@ The fields have the same names, except where a function says otherwise.
 
 from __future__ import annotations
 
-from functools import lru_cache
+from typing import Final
 
 from primacy.discovery.v1 import discovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
@@ -14,7 +14,7 @@ from services.shared.mapping import convert_with, enum_mapping, mapping, time_fr
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, Upstream
 from services.shared.topology.drift import Drift
 from services.shared.topology.instance import Instance, PromotionRule
-from services.shared.topology.key import InstanceKey, split_endpoint
+from services.shared.topology.key import InstanceKey, key_of
 from services.shared.topology.reading_update import ReadingUpdate
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
@@ -27,13 +27,7 @@ def key_to_proto(key: InstanceKey | None) -> str:
     return "" if key is None else str(key)
 
 
-@lru_cache(maxsize=65536)  # Each message of a stream repeats the endpoints of the fleet.
-def key_from_proto(endpoint: str) -> InstanceKey:
-    """Convert an endpoint from one of our services, which need not be valid; an empty one has no host and port 0."""
-    host, port = split_endpoint(endpoint)
-    return InstanceKey.of(host, int(port) if endpoint else 0)
-
-
+key_from_proto: Final = key_of
 convert_with(InstanceKey, key_to_proto, key_from_proto)
 
 flavor_to_proto, flavor_from_proto = enum_mapping(Flavor, pb.Flavor.DESCRIPTOR)

@@ -67,6 +67,13 @@ class InstanceKey(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
+@lru_cache(maxsize=65536)  # Each message of a stream repeats the endpoints of the fleet.
+def key_of(endpoint: str) -> InstanceKey:
+    """Convert an endpoint from one of our services, which need not be valid; an empty one has no host and port 0."""
+    host, port = split_endpoint(endpoint)
+    return InstanceKey.of(host, int(port) if endpoint else 0)
+
+
 def host_fault(text: str) -> str:
     """Return why a text is not a host name or address; empty = it is one."""
     if text in ("", "."):

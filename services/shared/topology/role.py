@@ -7,17 +7,20 @@ from typing import Final
 
 
 class Role(enum.Enum):
-    """What a server is in its cluster; described in `topology.proto`."""
+    """What a server is in its cluster; described in `topology.proto`, whose numbers consensus stores."""
 
-    PRIMARY = "primary"
-    REPLICA = "replica"
-    CLAIMED = "claimed"
-    RIVAL = "rival"
-    DEPOSED = "deposed"
-    FENCED = "fenced"
-    DIVERGED = "diverged"
-    COPYING = "copying"
-    LEFT = "left"
+    PRIMARY = 1
+    REPLICA = 2
+    CLAIMED = 3
+    DEPOSED = 4
+    FENCED = 5
+    DIVERGED = 6
+    COPYING = 7
+    LEFT = 8
+    RIVAL = 9
+
+    def __str__(self) -> str:
+        return self.name.lower()
 
 
 REPLACED: Final = (Role.DEPOSED, Role.FENCED, Role.DIVERGED, Role.COPYING)

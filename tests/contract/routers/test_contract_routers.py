@@ -21,9 +21,9 @@ from lab.nodes.scripted_routes import HOST, RoutingNode
 from lab.ports import ports_in_a_row
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
 from services.recovery.clients.nodes import GatewayClient, Haproxies
-from services.recovery.core.model.servers.record import Drain
 from services.recovery.ports import RouterPort
 from services.recovery.settings import RecoverySettings
+from services.shared.group.record import Drain, unix_ms_of
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.key import InstanceKey
 from tests.support.proxysql import PROGRAM, WRITER, LabProxysql, lab_proxysql
@@ -100,7 +100,7 @@ async def _proxysql(program: str, fleet: Fleet) -> AsyncIterator[_Router]:
                 node.port,
                 CLUSTER,
                 lambda server, epoch: node.record(endpoint=keys[server], epoch=epoch, drain=None),
-                lambda: node.record(drain=Drain(5, utc_now() + _LONG)),
+                lambda: node.record(drain=Drain(5, unix_ms_of(utc_now() + _LONG), 0)),
                 lambda: proxysql.online(WRITER),
                 proxysql=proxysql,
             )

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 from primacy.recovery.v1 import health_pb2
 
 from services.consensus.api.convert import recovery_to_proto
-from services.consensus.core.state.commands import ClusterMember, Role
+from services.consensus.core.state.commands import ClusterMember
 from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.machine import RECOVERY_LEASE, Machine
 from services.ctl.failure import Exit
@@ -34,6 +34,7 @@ from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import record_from_proto
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from tests.faults.claims import Violation
 from tests.simulation.checker import replicas
 from tests.simulation.checker.gates import Gates

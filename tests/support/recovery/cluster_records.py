@@ -9,10 +9,10 @@ from dataclasses import replace
 from primacy.consensus.v1 import cluster_pb2
 
 from services.consensus.core.state import commands
-from services.consensus.core.state.clusters import ClusterRecord as StoredRecord
-from services.consensus.core.state.clusters import ClusterRecords, ForgottenMember
+from services.consensus.core.state.clusters import ClusterRecords, StoredCluster
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.messages.convert import member_from_proto, members_to_proto
+from services.shared.group.record import ForgottenMember
 from services.shared.mapping import mapping
 from services.shared.topology.role import Role
 
@@ -43,7 +43,7 @@ def publish(entries: dict[str, ClusterRecord], primary: ClusterRecord, notes: Se
 def _records(entries: dict[str, ClusterRecord], own_id: str, server_uuids: set[str]) -> Iterator[ClusterRecords]:
     """Load the record of one cluster and those with any of these members; all would take long in a large fleet."""
     records = ClusterRecords(
-        StoredRecord(
+        StoredCluster(
             cluster_id,
             entry.version,
             tuple(map(_stored, entry.members)),

@@ -162,7 +162,7 @@ def record_of(present: Instance, *replicas: Instance, **by_role: Instance | Sequ
     """Return the record of a cluster in epoch 9, with each server in the process in which it was read."""
     roles = [(present, Role.PRIMARY), *((server, Role.REPLICA) for server in replicas)]
     for role, servers in by_role.items():
-        roles += [(server, Role(role)) for server in ([servers] if isinstance(servers, Instance) else servers)]
+        roles += [(server, Role[role.upper()]) for server in ([servers] if isinstance(servers, Instance) else servers)]
     members = tuple(MemberRecord(server.server_uuid, server.key, role, server.process) for server, role in roles)
     former = tuple(ReplacedPrimary(server.key, server.server_uuid, 1) for server, role in roles if role is Role.DEPOSED)
     return ClusterRecord(CLUSTER, "shop", present.key, present.server_uuid, 9, former, version=1, members=members)

@@ -12,7 +12,6 @@ import pytest
 from services.discovery.core.model import (
     Delta,
     DirectoryEntry,
-    ForgottenMember,
     ProbeDepth,
     ProbeFailure,
     ProbeLimits,
@@ -22,6 +21,7 @@ from services.discovery.core.model import (
 from services.discovery.core.scheduling.schedule import SLOW_PROBE_S, Pool, ProbePriority, Rank
 from services.discovery.core.topology.topology import Topology
 from services.discovery.polling import MAX_ROUTINE
+from services.shared.group.record import ForgottenMember, unix_ms_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, SuspicionCause
@@ -338,7 +338,7 @@ def test_ended_membership_drops_a_server_and_a_seed_unless_it_was_discovered_lat
             del watched.prober.answers[key("dead")]
             await asyncio.sleep(20)
             for name, forget_s in (("gone", 10), ("dead", 10), ("back", -10)):
-                watched.poller.end_membership(ForgottenMember(uuid(name), key(name), at(forget_s)))
+                watched.poller.end_membership(ForgottenMember(uuid(name), str(key(name)), unix_ms_of(at(forget_s))))
             await asyncio.sleep(60)
             assert set(watched.topology.instances) == {key("p"), key("back")}
             assert not watched.poller.status().trying

@@ -15,17 +15,11 @@ from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from services.consensus.core.state.added_fields import without_unused_fields
-from services.consensus.core.state.commands import (
-    Closure,
-    ClusterMember,
-    EffectKind,
-    Pause,
-    Role,
-    StepWrite,
-    UpdateCluster,
-)
+from services.consensus.core.state.commands import ClusterMember, StepWrite, UpdateCluster
 from services.consensus.core.state.rows import CLUSTERS, Change, ChangeIndex, Row, RowsOf, put
+from services.shared.group.record import Closure, Drain, EffectKind, ForgottenMember, Pause, ServerEffect
 from services.shared.group_version import GroupVersion
+from services.shared.topology.role import Role
 
 MAX_FORGOTTEN: Final = 100
 MAX_OTHER_EFFECTS: Final = 100
@@ -51,36 +45,7 @@ _FIELDS_KEPT_BY_RESTORE: Final = (
 )
 
 
-class ForgottenMember(Struct, frozen=True, array_like=True):
-    """A server whose membership an operator has ended at `forget_ms` of the log's clock."""
-
-    server_uuid: str
-    endpoint: str
-    forget_ms: int
-
-
-class ServerEffect(Struct, frozen=True, array_like=True):
-    """The last effect of one kind on a server, at `write_ms` of the log's clock; fields as in `cluster.proto`."""
-
-    endpoint: str
-    kind: EffectKind
-    version: int
-    write_ms: int
-
-
-class Drain(Struct, frozen=True, array_like=True):
-    """A switchover asks clients to wait, for `length_ms` up to `end_ms` of the log's clock, from `log_index` on."""
-
-    log_index: int
-    end_ms: int
-    length_ms: int
-
-    def remaining_ms(self, now_ms: int) -> int:
-        """Return the time that is left; a clock that is behind the leader's never makes it exceed the length."""
-        return max(0, min(self.end_ms - now_ms, self.length_ms))
-
-
-class ClusterRecord(Struct, frozen=True, array_like=True):
+class StoredCluster(Struct, frozen=True, array_like=True):
     """What is stored about a cluster beside its primary.
 
     Attributes:
@@ -124,11 +89,11 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
     def to_row(self) -> Row:
         return self.cluster_id, msgspec.msgpack.encode(without_unused_fields(self))
 
-    def degraded(self, now_ms: int) -> ClusterRecord:
+    def degraded(self, now_ms: int) -> StoredCluster:
         """Return the record as degraded; an earlier start is kept."""
         return replace(self, degrade_ms=now_ms) if self.degrade_ms is None else self
 
-    def restored(self) -> ClusterRecord:
+    def restored(self) -> StoredCluster:
         """Return what remains of the record in an outdated copy of the state."""
         members = tuple(filter(None, map(_restored, self.members)))
         return replace(self, members=members, drain=None, closure=None)  # An outdated closure would stop applications.
@@ -139,19 +104,19 @@ class ClusterRecords:
 
     def __init__(self, rows: Iterable[Any] = (), applied_index: int = 0) -> None:
         """Load the rows of the state after the entry `applied_index`."""
-        self._records = {cluster_id: msgspec.msgpack.decode(data, type=ClusterRecord) for cluster_id, data in rows}
+        self._records = {cluster_id: msgspec.msgpack.decode(data, type=StoredCluster) for cluster_id, data in rows}
         self._cluster_ids = {
             member.server_uuid: record.cluster_id for record in self._records.values() for member in record.members
         }
         self._changes: ChangeIndex[str] = ChangeIndex(known_from=applied_index)
 
-    def get(self, cluster_id: str) -> ClusterRecord:
-        return self._records.get(cluster_id) or ClusterRecord(cluster_id)
+    def get(self, cluster_id: str) -> StoredCluster:
+        return self._records.get(cluster_id) or StoredCluster(cluster_id)
 
-    def all(self) -> tuple[ClusterRecord, ...]:
+    def all(self) -> tuple[StoredCluster, ...]:
         return tuple(self._records.values())
 
-    def with_member(self, server_uuid: str) -> ClusterRecord:
+    def with_member(self, server_uuid: str) -> StoredCluster:
         """Return the record that has a server; an empty one if there is none."""
         return self.get(self._cluster_ids.get(server_uuid, ""))
 
@@ -173,7 +138,7 @@ class ClusterRecords:
         return list(self._records) if touched is None else touched
 
     def rows(self) -> dict[str, Sequence[Row]]:
-        return {CLUSTERS: RowsOf(self.all(), ClusterRecord.to_row)}
+        return {CLUSTERS: RowsOf(self.all(), StoredCluster.to_row)}
 
     def note(self, index: int, cluster_id: str, notes: Sequence[ClusterMember]) -> tuple[Change, ...]:
         """Add or replace members of an existing record; see `_with_notes`."""
@@ -246,7 +211,7 @@ class ClusterRecords:
         """Empty the record of a cluster, so that even its primary can join another one."""
         if cluster_id == into or cluster_id not in self._records:
             return ()
-        return (self._put(index, ClusterRecord(cluster_id, self._records[cluster_id].version, merged_into=into)),)
+        return (self._put(index, StoredCluster(cluster_id, self._records[cluster_id].version, merged_into=into)),)
 
     def publish(
         self, index: int, cluster_id: str, primary: ClusterMember, notes: Sequence[ClusterMember], *, new_epoch: bool
@@ -273,7 +238,7 @@ class ClusterRecords:
         other = self._cluster_ids.get(server_uuid, cluster_id)
         return bool(server_uuid) and (other == cluster_id or self._records[other].primary_uuid != server_uuid)
 
-    def _with_notes(self, record: ClusterRecord, notes: Sequence[ClusterMember]) -> ClusterRecord:
+    def _with_notes(self, record: StoredCluster, notes: Sequence[ClusterMember]) -> StoredCluster:
         """Return a record with notes, which neither give nor take the role `PRIMARY`, also in another cluster."""
         members, primary_uuid = {member.server_uuid: member for member in record.members}, record.primary_uuid
         for given in notes:
@@ -289,7 +254,7 @@ class ClusterRecords:
             forgotten=tuple(server for server in record.forgotten if server.server_uuid not in members),
         )
 
-    def _store(self, index: int, record: ClusterRecord, *, always: bool = False) -> tuple[Change, ...]:
+    def _store(self, index: int, record: StoredCluster, *, always: bool = False) -> tuple[Change, ...]:
         """Store a record that has changed, and take its members out of other records."""
         if record == self.get(record.cluster_id) and not always:
             return ()
@@ -298,7 +263,7 @@ class ClusterRecords:
         changed = (*(_without(self._records[other], uuids) for other in sorted(others)), record)
         return tuple(self._put(index, record) for record in changed)
 
-    def _put(self, index: int, record: ClusterRecord) -> Change:
+    def _put(self, index: int, record: StoredCluster) -> Change:
         if len(record.subclusters) == 1:  # Its last standby has left.
             record = replace(record, members=tuple(replace(member, subcluster="") for member in record.members))
         for member in self.get(record.cluster_id).members:
@@ -309,7 +274,7 @@ class ClusterRecords:
         return put(CLUSTERS, stored.to_row())
 
 
-def _without(record: ClusterRecord, server_uuids: set[str]) -> ClusterRecord:
+def _without(record: StoredCluster, server_uuids: set[str]) -> StoredCluster:
     members = tuple(member for member in record.members if member.server_uuid not in server_uuids)
     partner = "" if record.partner in server_uuids else record.partner
     record = replace(record, members=members, partner=partner)

@@ -18,7 +18,9 @@ from msgspec import UNSET, Struct, UnsetType
 
 from services.consensus.core.raft.model import Configuration, Entry, EntryKind, decode_configuration
 from services.consensus.core.state.added_fields import used_fields, without_unused_fields
+from services.shared.group.record import Closure, EffectKind, Pause, SavedFlushing
 from services.shared.group_version import GroupVersion
+from services.shared.topology.role import Role
 
 
 class LogCommand(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag_field="command"):
@@ -158,16 +160,6 @@ class ExpireLease(LogCommand, frozen=True, tag="expire_lease"):
     fencing_token: int
 
 
-class EffectKind(IntEnum):
-    """What a step does to its server; the numbers are those of the proto enum."""
-
-    ACKNOWLEDGES = 1
-    REASSIGNED = 2
-    WAIT_IN_DOUBT = 3
-    DEGRADED = 4
-    IN_SYNC = 5
-
-
 class StepWrite(Struct, frozen=True):
     """One step as written by a command.
 
@@ -184,34 +176,11 @@ class StepWrite(Struct, frozen=True):
     effects: tuple[EffectKind, ...] = ()
 
 
-class Role(IntEnum):
-    """Role of a server in its cluster; the numbers are those of the proto enum."""
-
-    PRIMARY = 1
-    REPLICA = 2
-    CLAIMED = 3
-    DEPOSED = 4
-    FENCED = 5
-    DIVERGED = 6
-    COPYING = 7
-    LEFT = 8
-    RIVAL = 9
-
-
-class Drift(Struct, frozen=True, array_like=True):
-    """One cause of the data drift of a member; fields as in `topology.proto`."""
+class StoredDrift(Struct, frozen=True, array_like=True):
+    """One cause of the data drift of a member, by its number in `topology.proto`, which may be of a later release."""
 
     cause: int
     gtid_set: str | None = None
-
-
-class SavedFlushing(Struct, frozen=True, array_like=True):
-    """The settings to restore on a member whose flushing is relaxed; fields as in `cluster.proto`."""
-
-    process: int
-    sync_binlog: int
-    flush_log: int
-    relay_log_purge: bool
 
 
 class ClusterMember(Struct, frozen=True, array_like=True):
@@ -229,7 +198,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     errant: bytes = b""
     subcluster: str = ""
     owes_writes: bool = False
-    drift: tuple[Drift, ...] = ()
+    drift: tuple[StoredDrift, ...] = ()
     stop_cause: str = ""
     last_process: int = 0
     rewind_id: str = ""
@@ -242,22 +211,6 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     is_given_up: Annotated[bool, GroupVersion.V0_3] = False
     starts_read_only: Annotated[bool, GroupVersion.V0_4] = False
     writable_process: Annotated[int, GroupVersion.V0_4] = 0
-
-
-class Pause(Struct, frozen=True, array_like=True):
-    """The pause of a cluster; `end_ms` None = until it is resumed."""
-
-    owner: str
-    reason: str
-    end_ms: int | None = None
-
-
-class Closure(Struct, frozen=True, array_like=True):
-    """An operator has closed the writes of a cluster; fields as in `cluster.proto`."""
-
-    owner: str
-    reason: str
-    begin_ms: int
 
 
 class UpdateCluster(LogCommand, frozen=True, tag="update_cluster"):

@@ -41,7 +41,6 @@ from services.consensus.core.state.commands import (
     RegisterRecovery,
     RegistryCommand,
     ReleaseLease,
-    Role,
     UnknownCommand,
     UpdateCluster,
 )
@@ -81,6 +80,7 @@ from services.consensus.core.state.trust import revocations_of
 from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.runtime.errors import DomainError, EpochChanged, RecordChanged, StaleFencingToken
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 
 RECOVERY_LEASE: Final = "recovery"
 """Name of the lease whose fencing token is required for all writes to the journal and the directory."""
@@ -328,7 +328,7 @@ class Machine:
 
     def _paused(self, now_ms: int, command: RegisterRecovery) -> Paused | None:
         pause = self.clusters.get(command.cluster_id).pause
-        if not command.automatic or pause is None or (pause.end_ms is not None and pause.end_ms <= now_ms):
+        if not command.automatic or pause is None or not pause.is_active(now_ms):
             return None
         return Paused(command.cluster_id, pause.owner, pause.reason)
 

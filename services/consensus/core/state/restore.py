@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import recovery_pb2
 
-from services.consensus.core.state.clusters import ClusterRecord
+from services.consensus.core.state.clusters import StoredCluster
 from services.consensus.core.state.commands import CloseRecovery, Origin, PutItem, RemoveItem
 from services.consensus.core.state.directory import Restore
 from services.consensus.core.state.machine import Machine
@@ -58,7 +58,7 @@ def restored(copy: Machine, term: int, now_ms: int) -> Machine:
     return Machine(copy.mark, tables)
 
 
-def _restored_record(record: ClusterRecord, registry: Registry, copy_ms: int) -> ClusterRecord:
+def _restored_record(record: StoredCluster, registry: Registry, copy_ms: int) -> StoredCluster:
     """Return what remains of a record. A strict cluster may have been degraded at any time after the copy was made."""
     is_strict = registry.policy_of(record.cluster_id).is_strict
     return record.restored().degraded(copy_ms) if is_strict else record.restored()

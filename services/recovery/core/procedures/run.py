@@ -24,7 +24,6 @@ from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.servers.copies import CopyHosts, no_copy_host
 from services.recovery.core.model.servers.positions import with_relay_log_applied
-from services.recovery.core.model.servers.record import SavedFlushing
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.steps.catalogue import get_command_class
 from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
@@ -32,6 +31,7 @@ from services.recovery.core.model.steps.fence import FenceResult
 from services.recovery.core.model.steps.publish import PublishResult
 from services.recovery.core.model.steps.repoint import BacklogResult
 from services.recovery.core.model.steps.rescue import RescueResult
+from services.shared.group.record import SavedFlushing
 from services.shared.topology.drift import Drifts
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

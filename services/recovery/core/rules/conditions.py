@@ -392,7 +392,7 @@ def needs_copy(member: Member, inputs: DecisionInput) -> bool:
 
 
 def build_rejoin_action(row: Row, member: Member, inputs: DecisionInput) -> Action:
-    reason = f"it has the role `{member.role.value}`"
+    reason = f"it has the role `{member.role}`"
     return inputs.build_action(row, RecoveryKind.REJOIN, member.key, reason, inputs.primary.key)
 
 

@@ -131,7 +131,7 @@ def fence_server(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Ac
     # A comparison would make a rival `diverged`, and so give up its writes without an operator.
     primary, is_compared = inputs.primary, member.role not in (Role.PRIMARY, Role.RIVAL)
     compared_with = primary.key if primary.reading is not None and is_compared else None
-    reason = _REASONS[row].format(role=member.role.value) if row in _REASONS else _describe_loss(inputs)
+    reason = _REASONS[row].format(role=str(member.role)) if row in _REASONS else _describe_loss(inputs)
     yield inputs.build_action(row, RecoveryKind.FENCE, member.key, reason, compared_with)
 
 
@@ -218,7 +218,7 @@ def reconnect_replica(row: Row, member: Member, inputs: DecisionInput) -> Iterat
 
 def rebuild_member(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Action]:
     """Yield the action that exports the member's errant transactions, and replaces its data with a copy."""
-    reason = f"it has the role `{member.role.value}`"
+    reason = f"it has the role `{member.role}`"
     if row is Row.GIVEN_UP_MEMBER_RETURNS:
         reason = "binary logs that it needs were purged"
     yield inputs.build_action(row, RecoveryKind.REBUILD, member.key, reason, inputs.primary.key)

@@ -23,7 +23,6 @@ from typing import Final
 from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.operations import StartReplica, Threads
-from services.recovery.core.model.servers.record import SavedFlushing
 from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, QuerySession, ServerDetails
 from services.recovery.execute.accounts import ReplicationAccount
@@ -42,6 +41,7 @@ from services.recovery.execute.session import (
     OpenWrite,
 )
 from services.recovery.health.accounts import ReplicationUser, build_replication_users_query
+from services.shared.group.record import SavedFlushing
 from services.shared.mysql import application_sessions, commit_waits, privileges
 from services.shared.mysql.auth_plugins import AuthPlugin, select_auth_plugins
 from services.shared.mysql.binlog import listed_earlier_gtids

@@ -9,7 +9,8 @@ import pytest
 from primacy.consensus.v1.registry_pb2 import DurabilityState, Written
 
 from services.recovery.controller.stored_times import with_stable_cluster_times, with_stable_registry_times
-from services.recovery.core.model.servers.record import ClusterRecord, EffectKind, MemberRecord, Pause, ServerEffect
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
+from services.shared.group.record import EffectKind, Pause, ServerEffect, unix_ms_of
 from services.shared.mapping import time_to_proto
 from services.shared.registry.items import Registry
 from services.shared.topology.key import InstanceKey
@@ -23,7 +24,7 @@ DB1 = InstanceKey("db1", 3306)
 def record_at(time: datetime, *, count: int = 1) -> ClusterRecord:
     """Return a record after `count` promotions, degradations and failed attempts, of which the last was at `time`."""
     member = MemberRecord("uuid", DB1, Role.PRIMARY, failures=count, next_try_time=time + timedelta(seconds=30))
-    effects = (ServerEffect(DB1, EffectKind.REASSIGNED, count, time),)
+    effects = (ServerEffect(str(DB1), EffectKind.REASSIGNED, count, unix_ms_of(time)),)
     return ClusterRecord(
         "id", "shop", DB1, "uuid", count, publish_time=time, degrade_time=time, members=(member,), effects=effects
     )
@@ -36,7 +37,7 @@ def registry_at(time: datetime, log_index: int = 1) -> Registry:
 
 @pytest.mark.parametrize("step", [-HOUR, HOUR])
 def test_known_times_stay_but_a_pause_follows_the_wall_clock(step: timedelta) -> None:
-    known, pause = replace(record_at(EARLIER), pause=Pause("", "", NOW)), Pause("", "", NOW + step)
+    known, pause = replace(record_at(EARLIER), pause=Pause.until("", "", NOW)), Pause.until("", "", NOW + step)
     arrived = replace(record_at(EARLIER + step), pause=pause)
     assert with_stable_cluster_times(arrived, known, NOW) == replace(known, pause=pause)
     assert with_stable_registry_times(registry_at(EARLIER + step), registry_at(EARLIER), NOW) == registry_at(EARLIER)

@@ -26,7 +26,8 @@ from services.recovery.core.model.cluster.starts import Start, with_start
 from services.recovery.core.model.cluster.stops import STOPPED, find_threads_stopped_by_operator, has_stop_order
 from services.recovery.core.model.operations import NO_THREADS, Threads
 from services.recovery.core.model.servers.option_files import OptionFile
-from services.recovery.core.model.servers.record import ClusterRecord, EffectKind, MemberRecord, SavedFlushing
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
+from services.shared.group.record import EffectKind, SavedFlushing
 from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.replication.readiness import Peers, Readiness, readiness_of
@@ -515,7 +516,7 @@ class Cluster:
         if self.record is None or not (self.remembered.cluster_id or self.policy.durability):
             return {}
         new_effects = (effect for effect in self.record.effects if effect.version > self.remembered.record_version)
-        return {effect.endpoint: effect.write_time for effect in new_effects if effect.kind is kind}
+        return {effect.key: effect.write_time for effect in new_effects if effect.kind is kind}
 
     # The same cluster with newer readings, or as a plan assumes it.
 

@@ -15,17 +15,14 @@ from typing import Final
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.group.record import Closure, Drain, Pause, SavedFlushing, ServerEffect, unix_ms_of
 from services.shared.topology.channel import Upstream
 from services.shared.topology.drift import Cause, Drift, handling_of, merged
 from services.shared.topology.identity import mariadb_server_uuid
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.server import FLUSHING_AT_COMMIT
 from services.shared.topology.snapshot import TopologySnapshot
-
-MAX_POSITION: Final = 16_000
-"""The maximum length, in characters, of a position that consensus stores in a cluster record."""
 
 
 class StopCause(enum.Enum):
@@ -50,21 +47,6 @@ class StopCause(enum.Enum):
 
 
 TRANSIENT_CAUSES: Final = (StopCause.RESTART, StopCause.TRANSIENT_ERROR, StopCause.FAILED_CHANGE)
-
-
-@dataclass(frozen=True, slots=True)
-class SavedFlushing:
-    """The flush settings that a mysqld process had before a failover relaxed them; fields as in `cluster.proto`."""
-
-    process: int
-    sync_binlog: int
-    flush_log: int
-    relay_log_purge: bool
-
-    @property
-    def syncs_commits(self) -> bool:
-        """Whether commits wait for the disk."""
-        return self.sync_binlog > 0 or self.flush_log in FLUSHING_AT_COMMIT
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,50 +166,6 @@ class MemberRecord:
         return replace(self, failed_kind=None, failures=0, next_try_time=None)
 
 
-class EffectKind(enum.Enum):
-    """An effect of a step that is recorded because probes would show it too late; described in `cluster.proto`."""
-
-    ACKNOWLEDGES = "acknowledges"
-    REASSIGNED = "reassigned"
-    WAIT_IN_DOUBT = "wait_in_doubt"
-    DEGRADED = "degraded"
-    IN_SYNC = "in_sync"
-
-
-@dataclass(frozen=True, slots=True)
-class ServerEffect:
-    """The last effect of one kind on a server. `version` is the first version of the cluster record that had it."""
-
-    endpoint: InstanceKey
-    kind: EffectKind | None
-    version: int
-    write_time: datetime
-
-
-@dataclass(frozen=True, slots=True)
-class Pause:
-    """An operator's pause of a cluster, until `end_time` or, if that is None, until resumed. It stays after expiry."""
-
-    owner: str
-    reason: str
-    end_time: datetime | None
-
-    def is_active(self, now: datetime) -> bool:
-        return self.end_time is None or now < self.end_time
-
-
-@dataclass(frozen=True, slots=True)
-class Closure:
-    """A write freeze, set by an operator: the primary of the cluster stays read-only, whichever server that is."""
-
-    owner: str
-    reason: str
-    begin_time: datetime
-
-    def __str__(self) -> str:
-        return f"writes are disabled by {self.owner}" + (f" ({self.reason})" if self.reason else "")
-
-
 @dataclass(frozen=True, slots=True)
 class ReplacedPrimary:
     """A server that used to be the primary of a cluster."""
@@ -235,14 +173,6 @@ class ReplacedPrimary:
     endpoint: InstanceKey
     server_uuid: str
     epoch: int
-
-
-@dataclass(frozen=True, slots=True)
-class Drain:
-    """A switchover asks clients to wait, at most until `end_time` on the clock of the leader that began it."""
-
-    log_index: int
-    end_time: datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,7 +247,7 @@ class ClusterRecord:
         return [name for name in self.subclusters if name != self.active_subcluster]
 
     def is_paused(self, now: datetime) -> bool:
-        return self.pause is not None and self.pause.is_active(now)
+        return self.pause is not None and self.pause.is_active(unix_ms_of(now))
 
     @property
     def inherited(self) -> dict[InstanceKey, str]:

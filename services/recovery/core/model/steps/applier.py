@@ -7,9 +7,9 @@ from datetime import timedelta
 
 from services.recovery.core.model.recovery import PromotionPosition, RecoveryOptions
 from services.recovery.core.model.servers.positions import with_relay_log_applied
-from services.recovery.core.model.servers.record import SavedFlushing
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.model.steps.command import Command, Context, DryRun, StepResult
+from services.shared.group.record import SavedFlushing
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance

@@ -8,9 +8,9 @@ from datetime import timedelta
 
 from services.recovery.core.model.operations import ChangeSource, Operations, StartReplica, StopReplica
 from services.recovery.core.model.sequences import create_channel, position_by_commit_times
-from services.recovery.core.model.servers.record import EffectKind
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.model.steps.command import Command, Context
+from services.shared.group.record import EffectKind
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -20,8 +20,8 @@ from services.recovery.core.model.hooks import HookCall, HookPoint
 from services.recovery.core.model.operations import Degrade, EndDegradation, Operations, SetSemiSync, dialect_of
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.servers.record import EffectKind
 from services.recovery.core.model.step import Step, StepKind, StepState
+from services.shared.group.record import EffectKind
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -15,9 +15,9 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.recovery import SemiSyncSource
 from services.recovery.core.model.sequences import set_acknowledging
-from services.recovery.core.model.servers.record import SavedFlushing
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.model.steps.command import Command, DryRun, StepResult
+from services.shared.group.record import SavedFlushing
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

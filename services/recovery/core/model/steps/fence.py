@@ -27,10 +27,10 @@ from services.recovery.core.model.operations import (
     SetSemiSync,
     dialect_of,
 )
-from services.recovery.core.model.servers.record import EffectKind
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.model.steps.read_only import refuse_writes
+from services.shared.group.record import EffectKind
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 

@@ -13,10 +13,10 @@ from datetime import timedelta
 from services.recovery.core.model.operations import EnableEvent, Operations, SetReadOnly, StartReplica, dialect_of
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.sequences import remove_channels, repoint, resume_replication
-from services.recovery.core.model.servers.record import EffectKind
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.model.steps.read_only import refuse_writes
+from services.shared.group.record import EffectKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role

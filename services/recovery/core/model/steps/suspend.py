@@ -7,9 +7,9 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import KillSessions, RefuseWriteTransactions, SetReadOnly, SetSemiSync
-from services.recovery.core.model.servers.record import EffectKind
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.command import Command
+from services.shared.group.record import EffectKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

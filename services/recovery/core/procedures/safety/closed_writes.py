@@ -16,8 +16,8 @@ from dataclasses import replace
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.servers.record import Closure
 from services.recovery.core.model.step import Step
+from services.shared.group.record import Closure, unix_ms_of
 
 
 def get_requested_closure(recovery: Recovery) -> Closure | None:
@@ -25,7 +25,7 @@ def get_requested_closure(recovery: Recovery) -> Closure | None:
     if recovery.change is None or not recovery.change.closes_writes:
         return None
     assert recovery.start_time is not None
-    return Closure(recovery.started_by.strip(), recovery.change.reason.strip(), recovery.start_time)
+    return Closure(recovery.started_by.strip(), recovery.change.reason.strip(), unix_ms_of(recovery.start_time))
 
 
 def opens_writes(recovery: Recovery) -> bool:

@@ -41,7 +41,7 @@ def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
     """
     acknowledged, server = member.record.acknowledged, member.instance
     if member.role is not Role.DEPOSED:
-        return f"it has the role `{member.role.value}`"
+        return f"it has the role `{member.role}`"
     if not policy.rewind:
         return f"rewinds are switched off by {policy.source_of('rewind')}"
     if acknowledged is None or acknowledged.until_time is None or acknowledged.log_position is None:

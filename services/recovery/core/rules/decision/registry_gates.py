@@ -220,7 +220,7 @@ def check_global_switch(_: Finding, context: GateContext) -> Closed | None:
 
 def check_pause(finding: Finding, context: GateContext) -> Closed | None:
     record = context.cluster.record
-    if record is None or (paused := record.pause) is None or not paused.is_active(context.now):
+    if record is None or (paused := record.pause) is None or not record.is_paused(context.now):
         return None
     until = "" if paused.end_time is None else f" until {moment(paused.end_time)}"
     reason = f"the cluster is paused{until}, by {paused.owner} ({paused.reason})"

@@ -210,7 +210,7 @@ def _has_new_conflict(server: Instance | None, last: Verification | None) -> boo
 def why_incomparable(cluster: Cluster, member: Member) -> str:
     """Return why a member's rows cannot be compared with the primary's, as on a delayed replica; empty = they can."""
     if member.role is not Role.REPLICA:
-        return f"it has the role `{member.role.value}`"
+        return f"it has the role `{member.role}`"
     path = _list_replication_chain(cluster, member)
     for server in path:
         subject = "it" if server is member.instance else f"its source {server.key}"

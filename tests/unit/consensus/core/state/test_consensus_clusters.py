@@ -7,29 +7,27 @@ from typing import Any
 import pytest
 
 from services.consensus.core.errors import Paused
-from services.consensus.core.state.clusters import MAX_FORGOTTEN, MAX_OTHER_EFFECTS, ForgottenMember
+from services.consensus.core.state.clusters import MAX_FORGOTTEN, MAX_OTHER_EFFECTS
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     CloseRecovery,
-    Closure,
     ClusterMember,
     Command,
-    Drift,
-    EffectKind,
     GrantLease,
-    Pause,
     Phase,
     PublishPrimary,
     RecordSteps,
     RegisterRecovery,
-    Role,
     StepWrite,
+    StoredDrift,
     UpdateCluster,
 )
 from services.consensus.core.state.machine import RECOVERY_LEASE, Machine, Result
 from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.core.state.restore import restored
+from services.shared.group.record import Closure, EffectKind, ForgottenMember, Pause
 from services.shared.runtime.errors import RecordChanged, StaleFencingToken
+from services.shared.topology.role import Role
 
 TOKEN = 1
 
@@ -192,7 +190,7 @@ def test_restore_keeps_only_the_roles_that_keep_a_server_from_taking_writes() ->
 
 @pytest.mark.parametrize("published", ["p", "a"])
 def test_drift_outlasts_a_restore_and_the_next_publication(published: str) -> None:
-    drift = (Drift(1, "0-1-7"),)
+    drift = (StoredDrift(1, "0-1-7"),)
     group = Group(member("a", Role.REPLICA, drift=drift))
     records = restored(group.machine, 2, 5_000).clusters
     records.publish(6_000, "c1", member(published, Role.PRIMARY), (), new_epoch=True)

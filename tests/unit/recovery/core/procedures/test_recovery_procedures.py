@@ -302,10 +302,10 @@ def test_stale_former_primary_that_started_writable_is_not_adopted() -> None:
     assert planned(primary(), former, cluster=cluster_of(record=record_of(primary(), deposed=former))).successor is None
 
 
-@pytest.mark.parametrize("role", REPLACED, ids=lambda role: role.value)
+@pytest.mark.parametrize("role", REPLACED, ids=lambda role: str(role))
 def test_failover_fences_a_replaced_member_that_is_writable_and_goes_on(role: Role) -> None:
     former = replica("f", 10, read_only=False, super_read_only=False, channels=())
-    cluster = cluster_of(record=record_of(primary(), replica("a"), **{role.value: former}))
+    cluster = cluster_of(record=record_of(primary(), replica("a"), **{str(role): former}))
     plan = planned(primary(), replica("a"), former, cluster=cluster)
 
     assert plan.successor == key("a")

@@ -15,14 +15,7 @@ from services.recovery.core.model.cluster.classify import find_new_setback
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
-from services.recovery.core.model.servers.record import (
-    Closure,
-    ClusterRecord,
-    MemberRecord,
-    Pause,
-    ReplacedPrimary,
-    StopCause,
-)
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, ReplacedPrimary, StopCause
 from services.recovery.core.model.step import STOP_PENDING, RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.steps.reconnect import reconnect_step
 from services.recovery.core.procedures.safety.durability import FOREVER
@@ -31,6 +24,7 @@ from services.recovery.core.rules.decision.decision import Decision, Row
 from services.recovery.core.rules.decision.declarations import declare_resume
 from services.recovery.core.rules.decision.notes import UNTIL_ACKNOWLEDGED, make_placeholder_uuid, with_back_off
 from services.recovery.core.rules.rules import TABLES
+from services.shared.group.record import Closure, Pause, unix_ms_of
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Durability, LossRule, Mode, Policy
 from services.shared.runtime.clock import utc_now
@@ -110,7 +104,7 @@ def decided(
     **more: Any,
 ) -> Decision:
     """Return the decision about a cluster whose record has `p` as the primary, and this role for `a`."""
-    record = record_of(UP, *((B,) if any(server.key == B.key for server in servers) else ()), **{role.value: A})
+    record = record_of(UP, *((B,) if any(server.key == B.key for server in servers) else ()), **{str(role): A})
     node = node_with(*servers, **{"record": record, **more})
     node.node_state.change_findings(findings, (), first=True)
     if remembered is not None:
@@ -122,7 +116,7 @@ def decided(
 
 def recorded(role: Role = Role.REPLICA, **facts_by_host: dict[str, Any]) -> ClusterRecord:
     """Return the record of `p` and `a`, with further facts of these members."""
-    record = record_of(UP, **{role.value: A})
+    record = record_of(UP, **{str(role): A})
     members = (replace(member, **facts_by_host.get(member.endpoint.host, {})) for member in record.members)
     return replace(record, members=tuple(members))
 
@@ -399,8 +393,8 @@ CLOSED = {
 
 
 def decided_while_closed(*servers: Instance, role: Role = Role.REPLICA) -> Decision:
-    record = record_of(UP, *servers[2:], **{role.value: A})
-    return decided(*servers, record=replace(record, closure=Closure("ann", "moved", NOW)))
+    record = record_of(UP, *servers[2:], **{str(role): A})
+    return decided(*servers, record=replace(record, closure=Closure("ann", "moved", unix_ms_of(NOW))))
 
 
 @pytest.mark.parametrize(("servers", "role", "expected"), CLOSED.values(), ids=CLOSED)
@@ -491,7 +485,7 @@ def test_rebuild_needs_the_policy() -> None:
 
 
 def test_pause_holds_back_even_a_fence() -> None:
-    record = replace(record_of(UP, deposed=A), pause=Pause("ada", "test", None))
+    record = replace(record_of(UP, deposed=A), pause=Pause.until("ada", "test", None))
     decision = decided(UP, BY_HAND, record=record)
     assert (decision.procedure, decision.waits[0].blocked.blocker) == (None, BlockerKind.PAUSED)
 
@@ -843,7 +837,7 @@ def test_promotion_by_an_operator_stays_and_a_choice_without_loss_comes_first(
 
 
 def test_stopped_replica_waits_for_its_source_the_policy_and_the_end_of_a_pause() -> None:
-    paused = replace(record_of(UP, A), pause=Pause("ada", "test", None))
+    paused = replace(record_of(UP, A), pause=Pause.until("ada", "test", None))
     assert not decided(UP, TIMED_OUT, record=paused).procedure
     assert not decided(UP, TIMED_OUT, start_stopped_replication=False).procedure
     assert not decided(DEAD, TIMED_OUT).procedure

@@ -16,7 +16,7 @@ from lab.nodes.registry_items import registry_of
 from lab.proxy import TcpProxy
 from services.ctl.views.proxysql import preview_lines
 from services.recovery.core.model.recovery import JournalRecord
-from services.recovery.core.model.servers.record import Closure, ClusterRecord, Drain
+from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.health.routers import find_misrouted, find_update_problems, select_doubtful_routes
 from services.recovery.integrations.proxysql.reach import Reach
 from services.recovery.integrations.proxysql.rows import (
@@ -30,6 +30,7 @@ from services.recovery.integrations.proxysql.rows import (
     statements,
 )
 from services.recovery.integrations.publish.stores import system_resolver
+from services.shared.group.record import Closure, Drain, unix_ms_of
 from services.shared.registry.policy import Mode
 from services.shared.topology.key import InstanceKey
 from tests.support.proxysql import READER, WRITER, LabProxysql, lab_proxysql
@@ -171,7 +172,7 @@ async def test_readers_are_the_fit_replicas_or_else_a_primary_that_is_not_down(p
         node.read(primary(), stopped)
         await routes(proxysql, {P}, set())
         node.read(PRIMARY, stopped)
-        node.record(closure=Closure("ann", "", NOW))
+        node.record(closure=Closure("ann", "", unix_ms_of(NOW)))
         await routes(proxysql, set(), {P})
 
 
@@ -201,7 +202,7 @@ async def test_new_leader_saves_what_the_former_one_has_only_loaded(proxysql: La
 
 async def test_late_drain_ends_only_if_there_is_no_leader_and_the_primary_is_writable(proxysql: LabProxysql) -> None:
     async with (node := ProxysqlNode(proxysql.endpoint, SERVERS)).running():
-        node.record(drain=Drain(7, NOW - timedelta(minutes=1)))
+        node.record(drain=Drain(7, unix_ms_of(NOW - timedelta(minutes=1)), 0))
         await routes(proxysql, set(), {R1, R2})
         node.leads = False
         node.read(replace(PRIMARY, read_only=True))

@@ -10,11 +10,11 @@ import pytest
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRequest
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.servers.record import Closure
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.engine.machine import RecoveryMachine
+from services.shared.group.record import Closure, unix_ms_of
 from services.shared.topology.instance import Instance
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, P, cluster_of, primary, record_of, replica
 
@@ -24,7 +24,7 @@ WRITER = replica("a", channels=(), read_only=False, super_read_only=False)
 
 
 def cluster(*servers: Instance, is_closed: bool = False) -> Cluster:
-    closure = Closure("ann", "moved", NOW) if is_closed else None
+    closure = Closure("ann", "moved", unix_ms_of(NOW)) if is_closed else None
     return cluster_of(*servers, record=replace(record_of(WRITABLE, A), closure=closure))
 
 

@@ -27,7 +27,6 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.plan import AcknowledgedState, LossState, Plan
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.servers.record import EffectKind, ServerEffect
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState, make_step
 from services.recovery.core.model.steps.catalogue import get_command_class
 from services.recovery.core.model.steps.command import Command, StepResult
@@ -43,6 +42,7 @@ from services.recovery.core.procedures.safety.durability import (
 from services.recovery.core.procedures.safety.startup_options import build_required_options
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.procedures.upstream import plan_upstreams, upstream_steps
+from services.shared.group.record import EffectKind, ServerEffect, unix_ms_of
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import Durability, LossRule, Mode, Policy
@@ -102,8 +102,8 @@ def in_force(
     state = DurabilityState(cluster_id=CLUSTER, primary=key_to_proto(P), wait_count=1, strict=bool(durability))
     state.timeout.FromTimedelta(FOREVER)
     state.read_time.FromDatetime(NOW - MINUTE)
-    effects = [ServerEffect(key(name), EffectKind.ACKNOWLEDGES, 1, NOW) for name in listed]
-    effects += [ServerEffect(P, EffectKind.WAIT_IN_DOUBT, 1, in_doubt)] if in_doubt else []
+    effects = [ServerEffect(str(key(name)), EffectKind.ACKNOWLEDGES, 1, unix_ms_of(NOW)) for name in listed]
+    effects += [ServerEffect(str(P), EffectKind.WAIT_IN_DOUBT, 1, unix_ms_of(in_doubt))] if in_doubt else []
     record = replace(record_of(primary()), effects=tuple(effects))
     return cluster_of(
         record=record, policy=Policy(durability=durability, loss_rule=LossRule.LOSSLESS), remembered=state

@@ -82,7 +82,7 @@ def advice(
     """Return the advice in a cluster whose first server is the primary, and whose second one has a role."""
     first, second, *others = servers
     node = Node(FakeFleet(*servers), mode, planning=Policy(**policy))
-    node.publish(replace(record_of(first, *others, **{role.value: second}), upstreams=upstreams))
+    node.publish(replace(record_of(first, *others, **{str(role): second}), upstreams=upstreams))
     decisions = RecoveryApp(replace(node.app.node, has_replication_account=has_account)).decisions
     return decisions.advice_for(CLUSTER, [Problem(kind, key(about), channel, manual)], ())[0]
 

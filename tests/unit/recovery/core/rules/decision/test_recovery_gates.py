@@ -12,11 +12,12 @@ import pytest
 from lab.nodes.registry_items import downtime_item, policy_item, setting_item, written
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery, RecoveryOptions
-from services.recovery.core.model.servers.record import MemberRecord, Pause
+from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.rules.decision.gates import GATES, find_first_blocker, list_gate_states, list_passed_gates
 from services.recovery.core.rules.decision.registry_gates import CircuitBreaker, GateContext, parse_circuit_breaker
 from services.shared.advice.advice import by_hand
+from services.shared.group.record import Pause
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import Mode, Policy, WithoutObservers, effective_policy
@@ -385,7 +386,7 @@ def test_follower_is_told_whom_to_ask() -> None:
 
 
 def test_pause_names_its_owner_its_end_and_the_command_that_resumes() -> None:
-    paused = replace(record_of(primary()), pause=Pause("ada", "upgrade", IN_AN_HOUR))
+    paused = replace(record_of(primary()), pause=Pause.until("ada", "upgrade", IN_AN_HOUR))
     blocked = find_first_blocker(FINDING, seen(cluster=cluster_of(record=paused)))
     assert blocked is not None
     assert (blocked.blocker, blocked.by, blocked.until_time) == (BlockerKind.PAUSED, "ada", IN_AN_HOUR)
@@ -403,7 +404,7 @@ def test_pause_names_its_owner_its_end_and_the_command_that_resumes() -> None:
 )
 def test_advice_to_resume_is_rehearsed_after_a_promotion_by_hand(old_primary: Instance, advice: str) -> None:
     promoted = replace(replica("a"), channels=(), read_only=False)
-    paused = replace(record_of(old_primary, promoted), pause=Pause("ada", "upgrade", IN_AN_HOUR))
+    paused = replace(record_of(old_primary, promoted), pause=Pause.until("ada", "upgrade", IN_AN_HOUR))
     blocked = find_first_blocker(FINDING, seen(cluster=cluster_of(old_primary, promoted, record=paused)))
     assert blocked is not None
     assert re.match(advice, blocked.advice.text)
