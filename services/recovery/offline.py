@@ -171,7 +171,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _asked(situation: Situation, given: argparse.Namespace) -> Situation:
     kind = _KINDS[given.kind] if given.kind else choose_kind_if_dead(situation)
-    return replace(situation, kind=kind, target=given.target, any_target=given.any_target)
+    return replace(situation, kind=kind, target=given.target).with_options(choose_successor=given.any_target)
 
 
 def _json(planned: Plan) -> str:

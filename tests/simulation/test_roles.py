@@ -271,7 +271,7 @@ async def replica_is_listed_before_it_acknowledges(fleet: Fleet) -> None:
     await restart_nodes(fleet)
 
     node = recovery_node(fleet)
-    cluster = node.policies.cluster(fleet.clusters[0].cluster_id, node.state.snapshot)
+    cluster = node.cluster(fleet.clusters[0].cluster_id, node.state.snapshot)
     assert (new.key in cluster.acknowledgers, str(new.key) in cluster.remembered.acknowledgers) == (True, False)
     assert fleet.clusters[0].published is p
 

@@ -420,7 +420,7 @@ def test_roles_from_before_a_promotion_are_not_told_as_a_second_writer(is_planne
         node, health = fleet.nodes[0].recovery.app.node, health_pb2.ClusterHealth()
         health.CopyFrom(health_of(fleet))
         cluster, history = (
-            node.policies.cluster(health.cluster_id, node.policies.topology()),
+            node.cluster(health.cluster_id),
             node.state.history_of(health.cluster_id),
         )
         facts = ClusterFacts(cluster, cluster.policy, history, (), utc_now())
@@ -444,7 +444,7 @@ def test_outdated_check_of_a_router_is_noted_without_an_alarm() -> None:
         assert fleet.nodes[0].recovery is not None
         node, health = fleet.nodes[0].recovery.app.node, health_pb2.ClusterHealth()
         health.CopyFrom(health_of(fleet))
-        cluster = node.policies.cluster(health.cluster_id, node.policies.topology())
+        cluster = node.cluster(health.cluster_id)
         (ready,) = (cause for cause in health.conditions if cause.type == cause.TYPE_FAILOVER_READY)
         ready.CopyFrom(build_problem(ready.type, ROUTER_UNCHECKED, "the check is old", "repeat it", unknown=True))
         ready.accepted = "it is not repeated"

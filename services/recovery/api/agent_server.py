@@ -409,8 +409,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         return choose_port_rule(
             server,
             timedelta(seconds=monotonic_s() - host.since_s) if host.report.running else None,
-            is_replaced=not is_primary
-            and server.key in node.policies.cluster(server.cluster_id, node.state.snapshot).replaced,
+            is_replaced=not is_primary and server.key in node.cluster(server.cluster_id, node.state.snapshot).replaced,
             is_failing_over=any(record.failed == server.key and record.kind.begins_with_freeze for record in records),
         )
 

@@ -165,7 +165,7 @@ class BinaryLogs:
             watch.retry_s = _MIN_PAUSE_S
             return bool(missing_grants)
 
-        cluster = self._node.policies.cluster(server.cluster_id, self._node.policies.topology())
+        cluster = self._node.cluster(server.cluster_id)
         server = cluster.snapshot.instances.get(server.key, server)
         needs = find_needs(cluster, server, logs, self._running_copy(server.cluster_id))
         count = min([count_old_logs(logs), *(need.count for need in needs)])

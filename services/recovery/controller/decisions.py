@@ -15,13 +15,12 @@ from services.recovery.controller.state import ClusterCache
 from services.recovery.core.model.cluster.situation import as_read_before_primary, as_read_bottom_up, instance_of
 from services.recovery.core.model.cluster.starts import Start
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
-from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.plan import Plan, PlanRefusal
+from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.engine.dry_run import plan
 from services.recovery.core.procedures.refusals import refuse_plan
-from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.rules.advice.advise import advise_problem
 from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.core.rules.advice.rejoin import list_rejoining_servers
@@ -58,16 +57,10 @@ class Decisions:
         row_counts: How often each row of the rule table has applied.
     """
 
-    def __init__(
-        self,
-        node: RecoveryNode,
-        gate_context: Callable[[Finding], GateContext],
-        side_effects: Callable[[str, InstanceKey], SideEffects],
-    ) -> None:
+    def __init__(self, node: RecoveryNode, gate_context: Callable[[Finding], GateContext]) -> None:
         self._node = node
         self._state = node.state
         self._gate_context = gate_context
-        self._side_effects = side_effects
         self._plans = ClusterCache[Plan](node.state, _PLAN_LIFETIME)
         self._repair_plans = ClusterCache[Plan](node.state, _REPAIR_PLAN_LIFETIME)
         self._findings: tuple[int, dict[str, list[Finding]]] = (-1, {})
@@ -108,9 +101,9 @@ class Decisions:
         return self._state.version_of(cluster_id), self._state.renewals[cluster_id], self._node.may_act
 
     def _known_about(self, cluster_id: str, *, durability_differs: bool = False) -> DecisionInput:
-        state, policies = self._state, self._node.policies
+        state = self._state
         running = state.open_record(cluster_id)
-        cluster = policies.cluster(cluster_id, self._topology(cluster_id))
+        cluster = self._node.cluster(cluster_id, self._topology(cluster_id))
         findings = self._findings_by_cluster().get(cluster_id, ())
         return DecisionInput(
             cluster,
@@ -119,13 +112,10 @@ class Decisions:
             utc_now(),
             state.gate_time(cluster_id),
             durability_differs,
-            self._node.has_replication_account,
             other_record=partial(state.member_of_other, cluster_id),
-            policy_of=partial(policies.policy, cluster_id),
             gate_context=self._gate_context,
             situation=partial(self._node.situation, automatic=True),
             plan=self._plan,
-            has_rebuild_hook=bool(self._node.side_effects.hooks.at(HookPoint.REBUILD)),
             tails=self._node.agents.tails(),
         )
 
@@ -204,19 +194,15 @@ class Decisions:
         """Return the plan of an action without running it. An internal error yields a refused plan."""
         assert action.kind is not None
         situation = self._node.situation(action.server, automatic=not action.is_requested)
-        situation = replace(
-            situation,
-            kind=action.kind,
-            target=action.target,
-            any_target=action.kind is RecoveryKind.SWITCHOVER,
+        options = RecoveryOptions(
+            choose_successor=action.kind is RecoveryKind.SWITCHOVER,
             accept_loss=action.accept_loss,
-            must_lose_nothing=action.passes_cooldown,
+            only_unacknowledged=action.passes_cooldown,
         )
+        situation = replace(situation, kind=action.kind, target=action.target, options=options)
         try:
             if action.is_requested and action.kind in (RecoveryKind.REJOIN, RecoveryKind.REBUILD):
                 situation = replace(situation, cluster=as_read_before_primary(situation.cluster, action.server))
-            if action.kind is RecoveryKind.REBUILD:  # It may need its hook.
-                return plan(situation, self._side_effects(action.finding.cluster_id, action.server))
             if action.kind is RecoveryKind.STANDBY and action.target is not None:
                 cluster = as_read_bottom_up(situation.cluster, action.server, action.target)
                 situation = replace(situation, cluster=cluster)

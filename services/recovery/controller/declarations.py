@@ -610,7 +610,7 @@ class Declarations:
             server = instance_of(self._state.snapshot, key)
             if key in self._state.snapshot.instances and not server.reading.has_failed:
                 server = await self._node.executor.read(server, settings=True)
-            cluster = self._node.policies.cluster(server.cluster_id, self._state.snapshot)
+            cluster = self._node.cluster(server.cluster_id, self._state.snapshot)
             if in_file := undo_option_file_operations(cluster, server, stays_read_only=read_only):
                 effects.append(describe_option_file(server, is_undone=terms.undo_settings))
             if in_file or undo_settings_operations(server, stays_read_only=read_only):

@@ -96,14 +96,13 @@ class RecoveryApp:
         self._recoveries = Recoveries(node, self.consider)
         self.durability_keeper = partial(DurabilityKeeper, node, self._recoveries, self._report_difference)
         self.publish_adopted = self._recoveries.publish_adopted
-        self.side_effects = self._recoveries.side_effects
         self.running_copy = self._recoveries.running_copy
         self.archive = RecoveryQueries(node.state)
         self.attempts = Attempts()
         self.start_time = utc_now()
         self.operator_actions = OperatorActions(node.state, node.policies, node.consensus)
         self.requests = Requests(node, self._recoveries, self._passed_gates)
-        self.decisions = Decisions(node, self._gate_context, self.side_effects)
+        self.decisions = Decisions(node, self._gate_context)
         self._deposed_watcher = DeposedWatcher(node, self._note_answer)
         self._detecting = DetectionHooks(node, self._consider_soon)
         self._pace = SurveyPace()
@@ -459,7 +458,7 @@ class RecoveryApp:
             alias = self._state.stable_alias(cluster_id, snapshot.clusters[cluster_id].alias)
             epoch = record.epoch if record is not None else 0
             primary = ClusterRecord(cluster_id, alias, writer.key, writer.server_uuid, epoch)
-            restored = self._policies.cluster(cluster_id, snapshot).restored_members
+            restored = self.node.cluster(cluster_id, snapshot).restored_members
             notes = build_publication_notes(record, snapshot.members(cluster_id), writer, restored=restored)
             if record is None:
                 notes = self.decisions.first_members(replace(primary, members=tuple(notes)))
@@ -510,7 +509,7 @@ class RecoveryApp:
     def _gate_context(self, finding: Finding, *, with_circuit_breaker: bool = True) -> GateContext:
         records = self._state.records_about(finding.cluster_id, finding.instance)
         return GateContext(
-            cluster=self._policies.cluster(finding.cluster_id, self._state.snapshot),
+            cluster=self.node.cluster(finding.cluster_id, self._state.snapshot),
             leadership=self._state.leadership,
             lease_live=self.node.lease.live,
             policy=self._policies.policy(finding.cluster_id, finding.instance),

@@ -8,14 +8,16 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import cached_property
 from typing import Final, TypeVar
 
-from primacy.consensus.v1.registry_pb2 import Downtime
+from primacy.consensus.v1.registry_pb2 import Downtime, DurabilityState
 
 from services.recovery.controller.audit import Audit
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.means import Means
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.errors import LeaseLost, RequestRefused
 from services.recovery.core.model.recovery import AUTOMATIC
@@ -37,6 +39,7 @@ from services.shared.runtime.errors import DependencyUnavailable, NoLeader, NotL
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
+from services.shared.topology.snapshot import TopologySnapshot
 
 log = logging.getLogger(__name__)
 
@@ -80,14 +83,13 @@ class PlanningTurns:
         asyncio.get_running_loop().call_soon(self._free.set)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class RecoveryNode:
     """The dependencies that all parts of the controller share.
 
     Attributes:
         state: What this node knows; the code that updates it calls `RecoveryApp.consider` afterwards.
-        apply_timeout: Default time for a candidate to apply its relay log.
-        has_replication_account: The node's settings include a replication account, or a query for one.
+        apply_timeout, has_replication_account: See `Means`.
         turns: Let one recovery plan at a time.
     """
 
@@ -117,12 +119,46 @@ class RecoveryNode:
         guard = self.lease.guard() if self.may_act else None
         return None if guard is None else guard.token
 
+    @cached_property
+    def _means(self) -> Means:
+        return Means(
+            self.side_effects.hooks,
+            self.side_effects.stores,
+            self.apply_timeout,
+            self.has_replication_account,
+            has_routers=self.side_effects.routers.exist,
+            has_agent=self.agents.watches,
+            asks_for_rewinds=self.agents.asks_for_rewinds,
+            copy_hosts=self.agents.copy_host,
+            server_policy=self.policies.policy,
+        )
+
+    def cluster(self, cluster_id: str, snapshot: TopologySnapshot | None = None) -> Cluster:
+        """Return a cluster as this node knows it now: the input of every decision, dry run and recovery."""
+        state = self.state
+        return Cluster(
+            cluster_id,
+            state.primaries.get(cluster_id),
+            self.policies.topology() if snapshot is None else snapshot,
+            self.policies.policy(cluster_id),
+            self.policies.hands_off(),
+            state.registry.durability.get(cluster_id) or DurabilityState(),
+            state.changed_times,
+            state.previous_readings,
+            group_version=state.registry.group_version,
+            stall_times=state.stall_times,
+            restored=state.restored.get(cluster_id),
+            option_files=state.option_files,
+            starts=state.starts,
+            findings=state.findings,
+            means=self._means,
+        )
+
     def situation(self, failed: InstanceKey, *, automatic: bool = False) -> Situation:
         """Return the input for planning a recovery of the server `failed`: its cluster's record, policy and probes."""
         snapshot, now = self.policies.topology(), utc_now()
-        cluster = self.policies.cluster(Situation(Cluster(snapshot=snapshot), failed, now).cluster_id, snapshot)
-        has_agent, copy_hosts = self.agents.watches(failed), self.agents.copy_host
-        return Situation(cluster, failed, now, automatic=automatic, has_agent=has_agent, copy_hosts=copy_hosts)
+        cluster = self.cluster(Situation(Cluster(snapshot=snapshot), failed, now).cluster_id, snapshot)
+        return Situation(cluster, failed, now, automatic=automatic)
 
     async def read_again(self, situation: Situation, *, with_subject: bool = False) -> Situation:
         """Return the planning input `situation` after discovery has fully probed its responding servers again.

@@ -568,7 +568,7 @@ class PlannedWorkRequests:
         """
         node, record = self._node, self._record(job.cluster_id)
         known = node.situation(self._state.snapshot.known_as(record.endpoint))
-        known = replace(known, cluster=node.policies.cluster(record.cluster_id, known.snapshot))
+        known = replace(known, cluster=node.cluster(record.cluster_id, known.snapshot))
         primary = await node.executor.read(known.primary, settings=True)
         others = (server for server in known.servers if server.key != primary.key)
         readings = (primary, *await asyncio.gather(*(node.executor.read(server, settings=True) for server in others)))

@@ -16,7 +16,6 @@ from typing import Final
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import RecoverySelection
@@ -112,25 +111,6 @@ class Policies:
             cached = self._topology = replace(cached, snapshot=snapshot, result=result)
         return cached.result
 
-    def cluster(self, cluster_id: str, snapshot: TopologySnapshot) -> Cluster:
-        """Return a cluster with its current record and policy, and with the server states in `snapshot`."""
-        state = self._node_state
-        return Cluster(
-            cluster_id,
-            state.primaries.get(cluster_id),
-            snapshot,
-            self.policy(cluster_id),
-            self._hands_off(),
-            state.registry.durability.get(cluster_id) or pb.DurabilityState(),
-            state.changed_times,
-            state.previous_readings,
-            group_version=state.registry.group_version,
-            stall_times=state.stall_times,
-            restored=state.restored.get(cluster_id),
-            option_files=state.option_files,
-            starts=state.starts,
-        )
-
     def require(self, cluster_id: str, instance: InstanceKey | None = None, kind: RecoveryKind | None = None) -> None:
         """Raise `ObserveOnly` unless the effective policy lets primacy change this cluster, or this server of it."""
         policy = self.policy(cluster_id, instance)
@@ -192,7 +172,8 @@ class Policies:
         refused = f"not sent: the mode is `{policy.mode.value}`, from {policy.source_of('mode')}"
         return replace(step, outcome="; ".join(filter(None, (step.outcome, refused))))
 
-    def _hands_off(self) -> Mapping[InstanceKey, str]:
+    def hands_off(self) -> Mapping[InstanceKey, str]:
+        """Return the servers whose own policy forbids changes, each with the reason."""
         registry = self._node_state.registry
         if self._hands_off_cache is None or self._hands_off_cache[0] is not registry:
             reasons = {

@@ -20,14 +20,13 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.runner import RecoveryRunner
 from services.recovery.core.model.binary_logs import RunningCopy
 from services.recovery.core.model.change import ChangeKind
+from services.recovery.core.model.cluster.means import Means
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, RecoveryForbidden, RecoveryOpen
-from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.recovery import (
     AUTOMATIC,
     PREEMPTED_BY,
     JournalRecord,
     Recovery,
-    RecoveryOptions,
     derive_trace_ids,
 )
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
@@ -35,11 +34,9 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.core.procedures.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.procedures.promotion import enable_wait_before_publication
-from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.rules.decision.registry_gates import describe_policy
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.items import Registry
-from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable, DomainError, StaleFencingToken
 from services.shared.runtime.logs import log_with
@@ -333,8 +330,10 @@ class Recoveries:
         `DeclarationRefused`.
         """
         node = self._node
-        cluster = node.policies.cluster(recovery.cluster_id, node.state.snapshot)
-        machine = RecoveryMachine(recovery, node.apply_timeout, cluster, procedure=enable_wait_before_publication)
+        cluster = node.cluster(recovery.cluster_id, node.state.snapshot)
+        # The hooks and the stores follow the publication, in a runner of their own.
+        cluster = replace(cluster, means=Means(apply_timeout=node.apply_timeout))
+        machine = RecoveryMachine(recovery, cluster, procedure=enable_wait_before_publication)
         runner = RecoveryRunner(node, machine, guard)
         await runner.perform(runner.start())
         if runner.recovery.state is not RecoveryState.RUNNING:
@@ -498,33 +497,8 @@ class Recoveries:
         return forbidden if registry is self._node.state.registry and recent else None
 
     def _runner(self, recovery: Recovery, guard: LeaseGuard) -> RecoveryRunner:
-        node = self._node
-        may_rewind = node.policies.policy(recovery.cluster_id, recovery.failed).rewind
-        machine = RecoveryMachine(
-            recovery,
-            node.apply_timeout,
-            node.policies.cluster(recovery.cluster_id, node.state.snapshot),
-            self.side_effects(recovery.cluster_id, recovery.failed, recovery.options),
-            has_agent=node.agents.watches(recovery.failed),
-            asks_for_rewinds=may_rewind and node.agents.asks_for_rewinds(recovery.failed),
-        )
-        return RecoveryRunner(self._node, machine, guard)
-
-    def side_effects(self, cluster_id: str, failed: InstanceKey, options: RecoveryOptions | None = None) -> SideEffects:
-        """Return the hooks, external stores and routing options for a recovery, given the options of its request."""
-        finding = self._node.state.findings.get(failed)
-        policy = self._node.policies.policy(cluster_id, failed)
-        hooks = self._node.side_effects.hooks
-        return SideEffects(
-            hooks.only(HookPoint.FENCE) if options is not None and options.skip_hooks else hooks,
-            self._node.side_effects.stores,
-            automatic=policy.mode is Mode.ACT,
-            repairs_intermediates=policy.mode is Mode.ADVISE and policy.repair_intermediates,
-            description=finding.description if finding is not None else "",
-            fence_required=policy.fence_required,
-            has_routers=self._node.side_effects.routers.exist(cluster_id),
-            copy_hosts=self._node.agents.copy_host,
-        )
+        cluster = self._node.cluster(recovery.cluster_id, self._node.state.snapshot)
+        return RecoveryRunner(self._node, RecoveryMachine(recovery, cluster), guard)
 
 
 def _takes_writes_since(instance: Instance, begin: datetime | None) -> bool:

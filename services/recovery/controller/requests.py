@@ -134,7 +134,7 @@ class Requests:
         self._node.require_lease()
         failed = self._state.snapshot.known_as(failed)
         epoch = self._require_epoch(str(failed), expected.epoch)
-        finding = await self._recoverable(failed)
+        finding = await self._recoverable(failed, options)
         recovery = recovery_of_finding(self._node, finding, self._gates(finding), request_id, owner)
         return await self._start(replace(recovery, options=options), epoch)
 
@@ -209,44 +209,40 @@ class Requests:
             await self._refresh(probed.snapshot.at(primary.key) or primary, probed.snapshot),
             kind=kind,
             target=self._target(primary, options, expected),
-            any_target=options.choose_successor,
-            start_replication=options.start_replication,
-            force=options.force,
-            accept_loss=options.accept_loss,
-            catch_up_timeout=options.catch_up_timeout or self._node.apply_timeout,
+            options=options,
         )
         if options.standby:
             situation = replace(situation, target=choose_standby_successor(situation, options.standby))
         clients = await self._node.executor.privileged_clients(primary) if kind is RecoveryKind.SWITCHOVER else ()
-        situation, planned = await self._confirmed_dry_run(situation, options)
+        situation, planned = await self._confirmed_dry_run(situation)
         if kind is RecoveryKind.SWITCHOVER and planned.refusal is None and planned.successor is not None:
-            planned = await self._with_writer(situation, options, planned)
+            planned = await self._with_writer(situation, planned)
         warnings = [planned.warning, describe_read_only_bypass(primary.key, clients)]
         successor = planned.successor
         if successor and (downtime := self._node.downtime_ended_by_promotion(primary.cluster_id, successor)):
             warnings.append(f"the promotion of {successor} ends its downtime by {author(downtime.written)}")
         return replace(planned, warning="; ".join(filter(None, warnings)))
 
-    async def _with_writer(self, situation: Situation, options: RecoveryOptions, planned: Plan) -> Plan:
+    async def _with_writer(self, situation: Situation, planned: Plan) -> Plan:
         """Check that the routers, such as ProxySQL, could send writes to the new primary; return the final plan.
 
         Every planned promotion passes this check. If the request names no replica, the best one that the routers reach
         is promoted. A failed check refuses the plan, or only adds a warning if the switchover is forced.
         """
         assert planned.successor is not None
-        within = _FORCED_CHECK if options.force else _CHECK
-        problems = await self._refusals(situation, options, planned.successor, within)
+        within = _FORCED_CHECK if situation.options.force else _CHECK
+        problems = await self._refusals(situation, planned.successor, within)
         if not problems:
             return planned
         if situation.target is None and all(problem.instance == str(planned.successor) for problem in problems):
             others = (candidate.instance for candidate in planned.candidates if candidate.instance != planned.successor)
-            plans = (self._dry_run(replace(situation, target=key), options) for key in others)
+            plans = (self._dry_run(replace(situation, target=key)) for key in others)
             possible = {other.successor: other for other in plans if other.refusal is None and other.successor}
-            answers = await asyncio.gather(*(self._refusals(situation, options, key, within) for key in possible))
+            answers = await asyncio.gather(*(self._refusals(situation, key, within) for key in possible))
             for other, refusals in zip(possible.values(), answers, strict=True):
                 if not refusals:
                     return replace(other, warning=f"{planned.successor} is passed over: {problems[0].evidence}")
-        if options.force:
+        if situation.options.force:
             return replace(planned, warning=f"applications may be unable to write afterwards: {_evidence(problems)}")
         return refuse_plan(situation, planned.candidates, PlanRefusal.VETO, _without_writer(problems))
 
@@ -255,17 +251,14 @@ class Requests:
 
         With `successor` None, report only problems that would affect any new primary.
         """
-        problems = await self._refusals(situation, RecoveryOptions(), successor or situation.failed, _CHECK)
+        problems = await self._refusals(situation, successor or situation.failed, _CHECK)
         # The primary only stands in for its successor, and may be the server that a router cannot reach.
         problems = [problem for problem in problems if successor or problem.reason != ROUTER_FAILING]
         return _without_writer(problems) if problems else ""
 
-    async def _refusals(
-        self, situation: Situation, options: RecoveryOptions, successor: InstanceKey, within: timedelta
-    ) -> list[Condition]:
-        cluster_id, primary = situation.cluster_id, situation.failed
-        hooks = self._recoveries.side_effects(cluster_id, primary, options).hooks
-        return await self._node.side_effects.routers.refusals(cluster_id, primary, successor, hooks, within)
+    async def _refusals(self, situation: Situation, successor: InstanceKey, within: timedelta) -> list[Condition]:
+        routers, hooks = self._node.side_effects.routers, situation.cluster.means.get_hooks(situation.options)
+        return await routers.refusals(situation.cluster_id, situation.failed, successor, hooks, within)
 
     def _target(self, primary: Instance, options: RecoveryOptions, expected: Precondition) -> InstanceKey | None:
         """Return the replica to promote: the requested one, else the one that the caller saw in its dry run.
@@ -386,7 +379,7 @@ class Requests:
 
         async def plan_copy() -> Plan:
             situation = await self._refresh(self._instance(instance))
-            return await self._plan_copy(replace(situation, primary_donor=primary_donor), cluster_id)
+            return await self._plan_copy(situation.with_options(primary_donor=primary_donor), cluster_id)
 
         return await self._node.confirmed(cluster_id, plan_copy, _is_refused)
 
@@ -459,7 +452,7 @@ class Requests:
     async def _start(self, recovery: Recovery, epoch: int, wait_s: float = HOUSEKEEPING_S) -> Recovery:
         return await self._recoveries.request(replace(recovery, expected_epoch=epoch), wait_s=wait_s)
 
-    async def _recoverable(self, failed: InstanceKey) -> Finding:
+    async def _recoverable(self, failed: InstanceKey, options: RecoveryOptions) -> Finding:
         finding = self._state.findings.get(failed)
         if finding is not None:
             finding = mark_passive_co_primary(
@@ -474,7 +467,8 @@ class Requests:
         record = self._state.open_record(finding.cluster_id)
         if record is not None and not record.recovery.kind.attaches:
             raise RecoveryOpen(finding.cluster_id, record.recovery.recovery_id)
-        _, planned = await self._confirmed_dry_run(replace(self._node.situation(failed), kind=finding.recovery))
+        situation = replace(self._node.situation(failed), kind=finding.recovery, options=options)
+        _, planned = await self._confirmed_dry_run(situation)
         if planned.successor is None:
             reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             raise NoPromotionCandidate(str(failed), planned.refusal_reason, reasons)
@@ -501,8 +495,9 @@ class Requests:
         target = self._known_as(target)
 
         async def dry_run() -> Plan:
-            situation = replace(await self._refresh(self._instance(failed)), target=target, any_target=True)
+            situation = replace(await self._refresh(self._instance(failed)), target=target)
             situation = replace(situation, kind=kind or choose_kind_if_dead(situation))
+            situation = situation.with_options(choose_successor=True)
             if situation.kind.attaches:
                 return await self._plan_attachment(situation, target)
             return self._dry_run(situation)
@@ -577,18 +572,15 @@ class Requests:
     def _known_as(self, endpoint: InstanceKey | None) -> InstanceKey | None:
         return None if endpoint is None else self._state.snapshot.known_as(endpoint)
 
-    def _dry_run(self, situation: Situation, options: RecoveryOptions | None = None) -> Plan:
-        side_effects = self._recoveries.side_effects(situation.cluster_id, situation.failed, options)
-        return self._policies.refused_in(plan(situation, side_effects))
+    def _dry_run(self, situation: Situation) -> Plan:
+        return self._policies.refused_in(plan(situation))
 
-    async def _confirmed_dry_run(
-        self, situation: Situation, options: RecoveryOptions | None = None
-    ) -> tuple[Situation, Plan]:
+    async def _confirmed_dry_run(self, situation: Situation) -> tuple[Situation, Plan]:
         """Return a dry run and the readings it used. A refused plan is made again after full probes of the servers."""
-        if (planned := self._dry_run(situation, options)).refusal is None:
+        if (planned := self._dry_run(situation)).refusal is None:
             return situation, planned
         situation = await self._node.read_again(situation)
-        return situation, self._dry_run(situation, options)
+        return situation, self._dry_run(situation)
 
     async def _refresh(self, known: Instance, snapshot: TopologySnapshot | None = None) -> Situation:
         """Read the server `known` and the servers around it again, and return the input for planning its recovery."""
@@ -614,7 +606,7 @@ class Requests:
         self._require_epoch(instance.cluster_id, request.expected_epoch)
         target = None if request.target is None else self._instance(request.target).key
         request, snapshot = replace(request, instance=instance.key, target=target), self._policies.topology()
-        context = ChangeContext(self._policies.cluster(instance.cluster_id, snapshot), request)
+        context = ChangeContext(self._node.cluster(instance.cluster_id, snapshot), request)
         for group in group_servers_to_read(context):
             read = await asyncio.gather(*(self._node.executor.read(member, settings=True) for member in group))
             context = replace(context, cluster=context.cluster.with_readings(read))

@@ -379,7 +379,7 @@ def _of(replicas: Iterable[Member], known: Verifications) -> list[Verification]:
 
 
 def _cluster(node: RecoveryNode, cluster_id: str) -> Cluster:
-    return node.policies.cluster(cluster_id, node.policies.topology())
+    return node.cluster(cluster_id)
 
 
 async def _write(node: RecoveryNode, store: ClusterStore, cluster: Cluster, known: Verifications) -> bool:

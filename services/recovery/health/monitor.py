@@ -498,7 +498,7 @@ class HealthMonitor:
         """
         self.assessment_count += 1
         state, shared, cluster_id, now = self._state, self._shared, discovered.cluster_id, self._now()
-        cluster = self._app.node.policies.cluster(cluster_id, topology)
+        cluster = self._app.node.cluster(cluster_id, topology)
         published, members = cluster.record, cluster.servers
         endpoint = published.endpoint if published else discovered.primary
         primary = topology.at(endpoint) if endpoint else None
@@ -696,7 +696,7 @@ class HealthMonitor:
     def _run_dry_run(self, cluster_id: str, primary: Instance, earlier: DryRun | None) -> DryRun:
         try:
             situation = self._app.node.situation(primary.key, automatic=True)
-            return readiness.dry_run_failover(situation, self._app.side_effects(cluster_id, primary.key), earlier)
+            return readiness.dry_run_failover(situation, earlier)
         except Exception as error:  # The data of one cluster must not end the verdict on the others.
             log.exception("recovery.no_dry_run", extra={"cluster": cluster_id})
             evidence = f"the dry run of a failover ended with an internal error: {type(error).__name__}"

@@ -33,7 +33,6 @@ from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.safety.other_groups import END_OTHER_GROUP, OtherGroup
 from services.recovery.core.procedures.safety.startup_options import is_ended_by_restart
-from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.rules.advice.durability import advise_relocation_for_semi_sync
 from services.recovery.core.rules.advice.refusal import advise_refused_dry_run, why_refused
 from services.recovery.core.rules.decision.registry_gates import Closed
@@ -119,7 +118,7 @@ class DryRun:
     worst: WorstCases | None = None
 
 
-def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: DryRun | None = None) -> DryRun:
+def dry_run_failover(situation: Situation, earlier: DryRun | None = None) -> DryRun:
     """Run the automatic failover of a primary against a model of the servers, and examine its worst cases.
 
     Args:
@@ -134,13 +133,13 @@ def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: D
     now = reading.last_seen_time if situation.primary.responds and reading.last_seen_time else situation.now
     situation = replace(situation, kind=choose_kind_if_dead(situation), now=now, automatic=True)
 
-    crash = plan(situation, side_effects)
+    crash = plan(situation)
     if crash.successor is None:
         evidence = f"a failover would be refused, because {why_refused(crash)}"
         return DryRun(
             None, report_not_ready("failover-refused", evidence, advise_refused_dry_run(situation, crash), primary)
         )
-    worst = _examine_worst_cases(situation, side_effects, crash, earlier.worst if earlier else None)
+    worst = _examine_worst_cases(situation, crash, earlier.worst if earlier else None)
     loss = crash.loss
     # The plan covers only the present positions. If a worst case loses a write, a loss is not ruled out.
     for weakness in worst.weaknesses if loss.state is LossState.PROVEN_NONE else ():
@@ -149,9 +148,7 @@ def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: D
     return DryRun(replace(crash, steps=(), loss=loss), worst.silence, worst)  # Thousands of results are kept.
 
 
-def _examine_worst_cases(
-    situation: Situation, side_effects: SideEffects, crash: Plan, earlier: WorstCases | None
-) -> WorstCases:
+def _examine_worst_cases(situation: Situation, crash: Plan, earlier: WorstCases | None) -> WorstCases:
     replica_set = ReplicaSet.of(situation)
     inputs = (
         (crash.successor, crash.lost_replicas, crash.loss.state, replica_set.failed.semi_sync.clients),
@@ -164,13 +161,13 @@ def _examine_worst_cases(
     if earlier is not None and earlier.inputs == inputs:
         return earlier
     weak_points = find_weaknesses(replica_set) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
-    return WorstCases(inputs, weak_points, _check_hung_primary(situation, side_effects))
+    return WorstCases(inputs, weak_points, _check_hung_primary(situation))
 
 
-def _check_hung_primary(situation: Situation, side_effects: SideEffects) -> Condition | None:
+def _check_hung_primary(situation: Situation) -> Condition | None:
     if situation.policy.loss_rule is LossRule.AVAILABILITY_FIRST:  # It differs from a crash only in the loss.
         return None
-    silence = plan(situation, side_effects, until_writable=True, hangs=True)
+    silence = plan(situation, until_writable=True, hangs=True)
     if silence.successor is not None:
         return None
     evidence = f"a primary that hangs or is cut off would not be replaced, because {why_refused(silence)}"

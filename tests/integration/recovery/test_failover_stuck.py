@@ -15,6 +15,7 @@ import pytest
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.replication import contradict, execute_unlogged, executed_gtids, has_received_all, hold_rows
+from services.recovery.core.model.cluster.means import Means
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryState, StepKind, StepState
@@ -22,13 +23,17 @@ from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.topology.server import Flavor
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
+from tests.support.recovery.topologies import cluster_of
 
 Mend = Callable[[], Awaitable[object]]
 PATIENCE = timedelta(seconds=3)
 
 
 async def fail_over(node_state: LabWorld, patience: timedelta = PATIENCE) -> Recovery:
-    run = node_state.run(RecoveryMachine(new_recovery(node_state.fail(), 7), patience), FakeLease(7))
+    run = node_state.run(
+        RecoveryMachine(new_recovery(node_state.fail(), 7), cluster_of(means=Means(apply_timeout=patience))),
+        FakeLease(7),
+    )
     return (await run.finish(await run.register(timedelta()))).recovery
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan, PromotionCandidate
-from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, ReplacedPrimary
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.engine.dry_run import plan
@@ -177,6 +177,9 @@ def with_facts(record: ClusterRecord, server: Instance, **facts: Any) -> Cluster
 def names(keys: Sequence[InstanceKey]) -> list[str]:
     """Return the host names of endpoints."""
     return [each.host for each in keys]
+
+
+ANY_SUCCESSOR = RecoveryOptions(choose_successor=True)
 
 
 def cluster_of(*servers: Instance, **facts: Any) -> Cluster:

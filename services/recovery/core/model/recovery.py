@@ -97,7 +97,15 @@ UNCONDITIONAL: Final = Precondition()
 
 @dataclass(frozen=True, slots=True)
 class RecoveryOptions:
-    """The options of a requested recovery. Fields as in `recovery.proto`."""
+    """The options of a requested recovery. Fields as in `recovery.proto`.
+
+    Attributes:
+        choose_successor: A switchover without a named successor may choose the best replica.
+        start_replication: After a switchover the old primary replicates from the new one.
+        primary_donor: A rebuild must copy from the primary.
+        only_unacknowledged: The recovery may lose no acknowledged write, whatever the policy allows.
+        accept_loss: An operator has accepted the loss of this failover, whatever the policy allows.
+    """
 
     successor: InstanceKey | None = None
     choose_successor: bool = False
@@ -112,6 +120,9 @@ class RecoveryOptions:
     kill_long_writes: bool = False
     only_unacknowledged: bool = False
     accept_loss: bool = False
+
+
+NO_OPTIONS: Final = RecoveryOptions()
 
 
 @dataclass(frozen=True, slots=True)

@@ -218,7 +218,7 @@ def _plan_ignoring_loss(run: Run, failures: Failures) -> Plan:
     """Return the plan that shows which replica would be promoted if the policy accepted any loss."""
     policy = replace(run.policy, loss_rule=LossRule.AVAILABILITY_FIRST)
     situation = _build_situation(run, failures).with_policy(policy)
-    return plan_promotion(replace(situation, automatic=False, must_lose_nothing=False))
+    return plan_promotion(replace(situation, automatic=False).with_options(only_unacknowledged=False))
 
 
 def _choose_fetching_replica(run: Run, plan: Plan) -> Instance | None:
@@ -626,11 +626,15 @@ def _plan_promotion_of(situation: Situation, choice: Choice, chosen: Outcome, wh
 
 def _why_loss_refused(situation: Situation, successor: Instance, loss: Loss) -> RefusedCandidate | None:
     """Return why the expected loss forbids the promotion, or None if it is acceptable."""
-    if situation.accept_loss:
+    if situation.options.accept_loss:
         return None
     if wait_reason := why_wait_for_replicas(situation, successor, loss):
         return Refusal.LOSS, wait_reason
-    if situation.must_lose_nothing and loss.state is not LossState.PROVEN_NONE and not is_unacknowledged(loss):
+    if (
+        situation.options.only_unacknowledged
+        and loss.state is not LossState.PROVEN_NONE
+        and not is_unacknowledged(loss)
+    ):
         return Refusal.LOSS, f"the failover cooldown forbids a possible data loss ({loss.proof})"
     if situation.policy.is_strict and (is_unacknowledged(loss) or has_every_copy(situation, successor, loss)):
         return None

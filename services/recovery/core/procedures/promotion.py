@@ -474,7 +474,8 @@ def complete_promotion(run: Run, promote_result: StepResult | None) -> Procedure
         if not (commit_result := (yield from execute(commit))).done:
             error = f"applications cannot commit on {successor}: {commit_result.error}"
             verify_result = replace(verify_result, state=StepState.FAILED, error=error)
-    if run.has_routers and isinstance(route_result := (yield from execute(Step(0, StepKind.ROUTE))), RouteResult):
+    has_routers = run.cluster.means.has_routers(run.recovery.cluster_id)
+    if has_routers and isinstance(route_result := (yield from execute(Step(0, StepKind.ROUTE))), RouteResult):
         run.route_time = route_result.route_time
     run.end(*_determine_final_state(run, verify_result))
     # Commits were seen to complete if the verification succeeded, or found only a difference that does not block them.

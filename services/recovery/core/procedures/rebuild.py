@@ -97,7 +97,7 @@ def rebuild_server(run: Run) -> Procedure[None]:
 
 def _plan_from_run(run: Run) -> Plan:
     primary = run.recovery.successor
-    return plan_rebuild(run.situation(target=primary, rebuild_hook=run.rebuild_hook, copy_hosts=run.copy_hosts))
+    return plan_rebuild(run.situation(target=primary))
 
 
 def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
@@ -199,7 +199,7 @@ def plan_rebuild(situation: Situation) -> Plan:
     # The copy is made by the clone plugin if it applies, else by agents, else by the hook.
     uses_clone = uses_clone_plugin(dialect_of(server), situation.policy)
     agent_donors = _list_agent_donors(server, primary, situation)
-    if not (uses_clone or agent_donors or situation.rebuild_hook):
+    if not (uses_clone or agent_donors or situation.cluster.means.rebuild_hook):
         if obstacle := why_no_agent_copy(server, primary, situation):
             return refuse_plan(situation, (), PlanRefusal.NOT_SUPPORTED, f"{server.key} cannot be copied: {obstacle}")
         agents_hint = " or agents that allow copies" if may_use_agents(server, situation.policy) else ""
@@ -210,7 +210,9 @@ def plan_rebuild(situation: Situation) -> Plan:
         return refuse_plan(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
     donors = agent_donors or _list_donors(server, primary, situation)
     if (donor := next((donor for donor in donors if not uses_clone or _can_clone(server, donor)), None)) is None:
-        hook_hint = "set --rebuild-by-hook in its policy" if situation.rebuild_hook else "use a `rebuild` hook"
+        hook_hint = (
+            "set --rebuild-by-hook in its policy" if situation.cluster.means.rebuild_hook else "use a `rebuild` hook"
+        )
         if unnamed := next((donor.key for donor in donors if _has_clonable_version(server, donor)), None):
             reason = f"MySQL cannot clone from the IPv6 address {unnamed}: discover that server by name, or {hook_hint}"
             return refuse_plan(situation, (), PlanRefusal.NO_DONOR, reason)
@@ -241,7 +243,7 @@ def plan_rebuild(situation: Situation) -> Plan:
             make_step(server, StepKind.COPY, clone_operations(donor.key), source=donor.key),
         ]
     else:
-        copy_method = BY_AGENTS if agent_donors else situation.rebuild_hook
+        copy_method = BY_AGENTS if agent_donors else situation.cluster.means.rebuild_hook
         steps = [
             make_step(server, StepKind.PREPARE, source=donor.key, subject=copy_method),
             *unblocking_steps,
@@ -277,12 +279,12 @@ def may_use_agents(server: Instance, policy: Policy) -> bool:
 
 def _list_agent_donors(server: Instance, primary: Instance, situation: Situation) -> list[Instance]:
     donors = _list_donors(server, primary, situation) if may_use_agents(server, situation.policy) else []
-    return [donor for donor in donors if not why_agents_cannot_copy(server, donor, situation.copy_hosts)]
+    return [donor for donor in donors if not why_agents_cannot_copy(server, donor, situation.cluster.means.copy_hosts)]
 
 
 def why_no_agent_copy(server: Instance, primary: Instance, situation: Situation) -> str | None:
     """Return why agents cannot copy any donor to a server. Return "" if they can, and None if agents do not apply."""
-    donors, hosts = _list_donors(server, primary, situation), situation.copy_hosts
+    donors, hosts = _list_donors(server, primary, situation), situation.cluster.means.copy_hosts
     # Agents apply if a donor or the server has one. Donors that have one give the more useful reason.
     donors = [donor for donor in donors if hosts(donor.key)] or (donors if hosts(server.key) else [])
     if not donors or not may_use_agents(server, situation.policy):
@@ -362,7 +364,7 @@ def _are_commits_stuck(primary: Instance, situation: Situation) -> bool:
 
 def _list_donors(server: Instance, primary: Instance, situation: Situation) -> list[Instance]:
     """Return the healthy replicas with all of the primary's data, near ones first, and then the primary."""
-    if situation.primary_donor:
+    if situation.options.primary_donor:
         return [primary]
     replicas = [
         replica

@@ -32,7 +32,9 @@ def kill_for_rewind(run: Run) -> Procedure[bool]:
     """Kill a former primary if a rewind could remove its waiting commits. Return whether its process has ended."""
     cluster = replace(run.situation().cluster, changed_times={})  # The rewind itself waits for current readings.
     member = cluster.member_at(run.recovery.failed)
-    if not run.asks_for_rewinds or member is None or run.recovery.last_step(StepKind.FENCE) is not None:
+    if member is None or run.recovery.last_step(StepKind.FENCE) is not None:
+        return False
+    if not (cluster.policy_of(run.recovery.failed).rewind and cluster.means.asks_for_rewinds(run.recovery.failed)):
         return False
     # `build_tail_search` returns a string if it refuses.
     if why_no_rewind(member, run.policy, run.now) or isinstance(build_tail_search(member, cluster), str):

@@ -19,10 +19,10 @@ from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.drift import detect_restart_drift
 from services.recovery.core.model.cluster.situation import Situation, as_absent_primary, as_unreachable, instance_of
+from services.recovery.core.model.hooks import Hook, HookCall, HookFacts, HookPoint
 from services.recovery.core.model.operations import RelaxFlushing, RestoreFlushing
 from services.recovery.core.model.plan import Plan, PlanRefusal
-from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
-from services.recovery.core.model.servers.copies import CopyHosts, no_copy_host
+from services.recovery.core.model.recovery import AUTOMATIC, NO_OPTIONS, PhaseTiming, Recovery
 from services.recovery.core.model.servers.positions import with_relay_log_applied
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.steps.catalogue import get_command_class
@@ -32,6 +32,7 @@ from services.recovery.core.model.steps.publish import PublishResult
 from services.recovery.core.model.steps.repoint import BacklogResult
 from services.recovery.core.model.steps.rescue import RescueResult
 from services.shared.group.record import SavedFlushing
+from services.shared.registry.policy import Mode
 from services.shared.topology.drift import Drifts
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -84,11 +85,9 @@ class Run:
         apply_timeout: Longest time without progress of an applier, or the limit of the request.
         readings: The servers as this recovery has read them. They take precedence over the snapshot.
         read_times: When each server was read. A server is missing if a step has changed it since.
-        rebuild_hook, copy_hosts: See `Situation`.
-        has_agent: See `Situation`. The value is from when this leader began the recovery.
-        asks_for_rewinds: The failed server's agent asks for a rewind before each start of mysqld, and the policy allows
-            rewinds.
-        has_routers: See `SideEffects`.
+        has_agent: This is a failover, and an agent responded on the failed host when this leader began it.
+        hooks: The hooks that the request has not skipped.
+        first_replicas: The failed server's replicas at the start of the recovery, before they get another source.
         fence: The newest result of a fence of the failed server.
         first_fences: The first successful fence of each server.
         rescue: See `Situation`.
@@ -101,23 +100,24 @@ class Run:
         given_up: The members that the current purge of binary logs gives up.
     """
 
-    def __init__(self, recovery: Recovery, cluster: Cluster, apply_timeout: timedelta) -> None:
+    def __init__(self, recovery: Recovery, cluster: Cluster) -> None:
         self.recovery = recovery
-        self.options = recovery.options or RecoveryOptions()
+        self.options = recovery.options or NO_OPTIONS
         self.cluster = cluster.for_successor(self.options.successor, automatic=recovery.started_by == AUTOMATIC)
         self.policy = self.cluster.policy
-        self.apply_timeout = self.options.catch_up_timeout or apply_timeout
+        self.apply_timeout = self.options.catch_up_timeout or cluster.means.apply_timeout
         self.snapshot = TopologySnapshot()
         self.now = self.phase_time = datetime.min.replace(tzinfo=UTC)
         self.readings: dict[InstanceKey, Instance] = {}
         self.read_times: dict[InstanceKey, datetime] = {}
         self.route_time: datetime | None = None
         self.served_times: dict[InstanceKey, datetime] = {}
-        self.rebuild_hook = ""
-        self.copy_hosts: CopyHosts = no_copy_host
-        self.has_agent = False
-        self.asks_for_rewinds = False
-        self.has_routers = False
+        self.has_agent = recovery.kind.begins_with_freeze and cluster.means.has_agent(recovery.failed)
+        self.hooks = cluster.means.get_hooks(self.options)
+        self.first_replicas: tuple[InstanceKey, ...] = ()
+        self._subject_policy = cluster.policy_of(recovery.failed)
+        self._finding = cluster.findings.get(recovery.failed)
+        """Kept for the hooks, because the finding ends with the failure."""
         self.fence: StepResult | None = None
         self.first_fences: dict[InstanceKey, FenceResult] = {}
         self.rescue: RescueResult | None = None
@@ -183,16 +183,10 @@ class Run:
 
     def situation(self, **overrides: Any) -> Situation:
         """Return the input for planners and guards. Keyword arguments set further fields of `Situation`."""
-        recovery, options = self.recovery, self.options
+        recovery = self.recovery
         defaults: dict[str, Any] = {
-            "target": options.successor,
-            "any_target": options.choose_successor,
-            "start_replication": options.start_replication,
-            "force": options.force,
-            "accept_loss": options.accept_loss,
-            "must_lose_nothing": options.only_unacknowledged,
-            "primary_donor": options.primary_donor,
-            "catch_up_timeout": self.apply_timeout,
+            "target": self.options.successor,
+            "options": self.options,
             "automatic": recovery.started_by == AUTOMATIC,
             "fence": self.fence,
             "rescue": self.rescue,
@@ -305,6 +299,33 @@ class Run:
             self.read_times.pop(server.key, None)
         if result.done and result.reading is not None and step.get_operations(RestoreFlushing):
             self.save_flushing(server.key, None)
+
+    # The hooks.
+
+    def list_hook_calls(self, point: HookPoint) -> tuple[HookCall, ...]:
+        """Return the calls of hooks that run inside another step, such as fencing hooks."""
+        if point is HookPoint.FENCE and not self._subject_policy.fence_required:
+            return ()
+        return tuple(map(self.build_hook_call, self.hooks.at(point)))
+
+    def build_hook_call(self, hook: Hook, attempt: int = 1) -> HookCall:
+        recovery, snapshot, policy = self.recovery, self.snapshot, self._subject_policy
+        cluster = snapshot.clusters.get(recovery.cluster_id)
+        has_successor = recovery.state is RecoveryState.RUNNING or recovery.state.succeeded
+        successor = (recovery.successor or recovery.requested_successor) if has_successor else None
+        primary = cluster.primary if cluster is not None and recovery.kind.about_replica else recovery.failed
+        facts = HookFacts(
+            replace(recovery, successor=successor),
+            cluster_name=str(primary or ""),
+            cluster_domain=cluster.domain if cluster is not None else "",
+            description="" if self._finding is None else self._finding.description,
+            replicas=self.first_replicas or tuple(candidate.instance for candidate in recovery.candidates),
+            downtimed=instance_of(snapshot, recovery.failed).downtime is not None,
+            automatic=policy.mode is Mode.ACT,
+            repairs_intermediates=policy.mode is Mode.ADVISE and policy.repair_intermediates,
+            successor_alias=instance_of(snapshot, successor).alias if successor else "",
+        )
+        return HookCall(hook, facts, hook.idempotency_key(recovery.recovery_id), attempt)
 
     # The record.
 

@@ -303,7 +303,7 @@ def _why_pair_cannot_switch(situation: Situation, partner: Instance) -> RefusedP
     if (
         primary.uses_file_position(partner.key)
         or partner.uses_file_position(primary.key)
-        or not situation.start_replication
+        or not situation.options.start_replication
     ):
         return PlanRefusal.NOT_SUPPORTED, "co-primaries need GTID positioning for a switchover, and keep replicating"
     if not primary.replicating:
@@ -337,7 +337,7 @@ def _list_targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance,
     replicas = tuple(replica for replica in replicas if not situation.cluster.standby_of(replica.key)) or replicas
     if len(replicas) == 1:
         return replicas, None
-    if not situation.any_target:
+    if not situation.options.choose_successor:
         reason = f"{situation.failed} has {len(replicas)} replicas: name one, or let primacy choose the best"
         return (), (PlanRefusal.SUCCESSOR_NOT_INDICATED, reason)
     best_key = choice.best and choice.best.candidate.key
@@ -379,7 +379,7 @@ def _why_target_is_unfit(situation: Situation, choice: Choice, target: Instance)
         return PlanRefusal.SUCCESSOR_SOURCE_MISMATCH, mismatch
     if reason := _why_drift_would_spread(situation, target):
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
-    if readiness.mismatches and not situation.force:
+    if readiness.mismatches and not situation.options.force:
         return (
             PlanRefusal.SUCCESSOR_NOT_PROMOTABLE,
             f"{target.key} is not ready, because {text_of(readiness.mismatches)}",
@@ -402,7 +402,7 @@ def _why_drift_would_spread(situation: Situation, target: Instance) -> str:
     complete_keys = (server.key for server in others if cluster.may_lack_rows(server) is False)
     if any(not drift.handling.is_alarm for drift in drifts) and (complete_key := next(complete_keys, None)) is not None:
         return f"{drift_text(drifts)}, but {complete_key} has all rows"
-    if situation.force or not cluster.handling_of(target).is_alarm:
+    if situation.options.force or not cluster.handling_of(target).is_alarm:
         return ""
     may_force = not check_loss(_assess_loss(situation, target), situation.policy)
     return f"{drift_text(drifts)}; rebuild it first{', or add --force and rebuild the others' if may_force else ''}"
@@ -491,7 +491,7 @@ def _stays_below_old_primary(situation: Situation, choice: Choice, replica: Inst
         or situation.cluster.subclusters.get(target.key) == subcluster
     ):
         return False
-    old_primary_follows = situation.start_replication and not why_not_replicate_from(
+    old_primary_follows = situation.options.start_replication and not why_not_replicate_from(
         primary, target, policy, promoted=True
     )
     return old_primary_follows and choice.replica_set.by_gtid and not why_no_source(primary)
@@ -531,7 +531,7 @@ def _why_siblings_cannot_follow(situation: Situation, target_outcome: Outcome) -
 def _build_plan(situation: Situation, choice: Choice, target_outcome: Outcome) -> Plan:
     target, failed = target_outcome.candidate, situation.failed
     follow_refusal = why_not_replicate_from(situation.primary, target, situation.policy, promoted=True)
-    old_primary_follows = situation.start_replication and not follow_refusal
+    old_primary_follows = situation.options.start_replication and not follow_refusal
     return situation.plan(
         target.key,
         (),

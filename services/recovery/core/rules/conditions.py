@@ -367,14 +367,14 @@ def may_be_rewound(member: Member, inputs: DecisionInput) -> bool:
 
     The policy must enable `rewind`, no client may have seen them committed, and no other member may have any of them.
     """
-    if why_no_rewind(member, inputs.policy_of(member.key), inputs.now):
+    if why_no_rewind(member, inputs.cluster.policy_of(member.key), inputs.now):
         return False
     return not why_tail_stays(member, inputs.cluster, inputs.tails[member.key])
 
 
 def may_rejoin(member: Member, inputs: DecisionInput) -> bool:
     """The policy lets primacy attach the member to the primary as a replica without an operator's request."""
-    return inputs.policy_of(member.key).rejoin_automatically
+    return inputs.cluster.policy_of(member.key).rejoin_automatically
 
 
 def can_rejoin_now(member: Member, inputs: DecisionInput) -> bool:
@@ -401,7 +401,7 @@ def may_be_rebuilt(member: Member, inputs: DecisionInput) -> bool:
 
     After a restart of the primary, that data is not trusted until primacy has checked it for lost transactions.
     """
-    policy = inputs.policy_of(member.key)
+    policy = inputs.cluster.policy_of(member.key)
     return policy.rejoin_automatically and policy.rebuild_automatically and not inputs.primary.has_restarted
 
 
@@ -424,7 +424,7 @@ def has_nothing_to_lose(member: Member, inputs: DecisionInput) -> bool:
 
 def may_replace_given_up(member: Member, inputs: DecisionInput) -> bool:
     """The policy purges binary logs and rejoins servers, and the primary has been checked since its last restart."""
-    policy = inputs.policy_of(member.key)
+    policy = inputs.cluster.policy_of(member.key)
     return policy.purges_logs and policy.rejoin_automatically and not inputs.primary.has_restarted
 
 
@@ -468,7 +468,7 @@ def may_discard_unacknowledged(member: Member, inputs: DecisionInput) -> bool:
 
     False after a restart of the primary, until primacy has checked the primary for lost transactions.
     """
-    policy = inputs.policy_of(member.key)
+    policy = inputs.cluster.policy_of(member.key)
     return policy.rejoin_automatically and policy.rebuild_unacknowledged and not inputs.primary.has_restarted
 
 
@@ -517,7 +517,7 @@ def needs_reconnection(member: Member, inputs: DecisionInput) -> bool:
 
 def may_be_started(member: Member, inputs: DecisionInput) -> bool:
     """The policy lets primacy start the member's stopped replication threads (`start_stopped_replication`)."""
-    return inputs.policy_of(member.key).start_stopped_replication
+    return inputs.cluster.policy_of(member.key).start_stopped_replication
 
 
 def can_resume(member: Member, inputs: DecisionInput) -> bool:
@@ -664,7 +664,7 @@ def has_lost_semi_sync(primary: Member, inputs: DecisionInput) -> bool:
         return False
     semi_sync = primary.reading.semi_sync
     is_lost = semi_sync.source_enabled is False or (semi_sync.timeout is not None and semi_sync.timeout < NO_FALLBACK)
-    may_reopen = inputs.policy_of(primary.key).reopen_restarted_primary
+    may_reopen = inputs.cluster.policy_of(primary.key).reopen_restarted_primary
     operations = (
         plan_semi_sync_before_writes(inputs.situation(primary.key), primary.reading) if is_lost and may_reopen else ()
     )

@@ -182,7 +182,7 @@ def _add_wait(action: Action, blocked: BlockedFinding | None, inputs: DecisionIn
     if blocked is None or is_waiting or not finding.calls_for_recovery:
         return
     # A follower also reports what would block the leader. In the mode `advise`, the reason includes the plan.
-    on_leader, mode = blocked, inputs.policy_of(action.server).mode
+    on_leader, mode = blocked, inputs.cluster.policy_of(action.server).mode
     if blocked.blocker is BlockerKind.NOT_LEADER:
         on_leader = _find_blocker(action, inputs, despite="lease") or blocked
     elif blocked.blocker is BlockerKind.POLICY and mode is Mode.ADVISE and action.is_reported:

@@ -193,7 +193,7 @@ async def test_loss_rule_of_the_cluster_steers_the_choice() -> None:
         (blocked,) = node.app.blocked("")
         assert blocked.blocker is BlockerKind.NO_PROMOTION_CANDIDATE
         assert "loss_rule = lossless" in blocked.reason
-        steering = node.app.node.policies.cluster(CLUSTER, node.node_state.snapshot).policy
+        steering = node.app.node.cluster(CLUSTER, node.node_state.snapshot).policy
         assert (steering.loss_rule, steering.fence_required) == (LossRule.LOSSLESS, False)
 
 

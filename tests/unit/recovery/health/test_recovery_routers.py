@@ -28,7 +28,7 @@ def test_outage_ends_when_the_routers_have_the_primary_and_not_when_they_answer(
         Step(1, StepKind.PUBLISH, state=StepState.DONE, start_time=NOW, elapsed=SECOND / 2),
         Step(2, StepKind.ROUTE, state=StepState.DONE, start_time=NOW + 2 * SECOND, elapsed=SECOND),
     )
-    run = Run(replace(RECOVERY, successor=servers[1].key, failure_time=NOW, steps=steps), cluster_of(*servers), SECOND)
+    run = Run(replace(RECOVERY, successor=servers[1].key, failure_time=NOW, steps=steps), cluster_of(*servers))
     run.snapshot, run.now, run.route_time = snapshot(*servers), NOW + 3 * SECOND, NOW + route_s * SECOND
     record_outage(run, commit_delay=timedelta())
     assert run.recovery.outage == outage_s * SECOND

@@ -20,10 +20,12 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.model.cluster.classify import State, classify_member
 from services.recovery.core.model.cluster.drift import detect_local_write_drift, drift_of
+from services.recovery.core.model.cluster.means import NO_MEANS, Means
 from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.skips import has_unchecked_restart, may_have_skipped
 from services.recovery.core.model.cluster.starts import Start, with_start
 from services.recovery.core.model.cluster.stops import STOPPED, find_threads_stopped_by_operator, has_stop_order
+from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.operations import NO_THREADS, Threads
 from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
@@ -32,7 +34,7 @@ from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.replication.readiness import Peers, Readiness, readiness_of
 from services.shared.topology.channel import ReplicationChannel, Upstream
-from services.shared.topology.convert import key_from_proto
+from services.shared.topology.convert import channel_from_proto, key_from_proto
 from services.shared.topology.drift import Cause, Drift, Drifts, Handling, Use, drift_text, handling_of, merged
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -62,6 +64,8 @@ class Cluster:
         leaving: Servers that a plan treats as out of service, although the record does not.
         option_files: The option file that primacy may write on each server that has a connected agent.
         starts: The last start of each MariaDB server that this node has observed, which the record may still lack.
+        findings: The findings of analysis in the whole fleet, by server.
+        means: The hooks, stores, routers and agents with which this node can recover the cluster.
     """
 
     cluster_id: str = ""
@@ -80,6 +84,12 @@ class Cluster:
     leaving: frozenset[InstanceKey] = frozenset()
     option_files: Mapping[InstanceKey, OptionFile] = field(default_factory=dict)
     starts: Mapping[InstanceKey, Start] = field(default_factory=dict)
+    findings: Mapping[InstanceKey, Finding] = field(default_factory=dict)
+    means: Means = NO_MEANS
+
+    def policy_of(self, key: InstanceKey) -> Policy:
+        """Return the policy of a server, which may differ from the policy of its cluster."""
+        return self.policy if self.means.server_policy is None else self.means.server_policy(self.cluster_id, key)
 
     # The members.
 
@@ -326,14 +336,14 @@ class Cluster:
         record = self._record_of(replica)
         return NO_THREADS if record is None else find_threads_stopped_by_operator(record, replica, channel)
 
-    def recorded_position(self, key: InstanceKey) -> str:
-        """Return the GTID set that the primary is known to have had; empty if unknown, or `key` is another server."""
-        return self._primary_positions.get(key, "")
-
     @cached_property
     def _primary_positions(self) -> Mapping[InstanceKey, str]:
         primaries = (record for record in self._records if record.role is Role.PRIMARY)
         return {self.snapshot.known_as(record.endpoint): record.position for record in primaries}
+
+    def recorded_position(self, key: InstanceKey) -> str:
+        """Return the GTID set that the primary is known to have had; empty if unknown, or `key` is another server."""
+        return self._primary_positions.get(key, "")
 
     @cached_property
     def inherited(self) -> Mapping[InstanceKey, str]:
@@ -348,6 +358,9 @@ class Cluster:
     def partner(self) -> str:
         """The server UUID of the declared co-primary; empty = none."""
         return "" if self.record is None else self.record.partner
+
+    def may_be_former_primary(self, key: InstanceKey | None) -> bool:
+        return self.record is None or key in self.replaced
 
     def is_stray_source(self, source: InstanceKey) -> bool:
         """Return whether the primary must not replicate from `source`: any server of the cluster but the co-primary.
@@ -485,6 +498,11 @@ class Cluster:
     @property
     def is_degraded(self) -> bool:
         return self.degrade_time is not None
+
+    @property
+    def remembered_channel(self) -> ReplicationChannel | None:
+        """The channel that the cluster's replicas had most recently."""
+        return channel_from_proto(self.remembered.channel) if self.remembered.HasField("channel") else None
 
     @cached_property
     def acknowledgers(self) -> frozenset[InstanceKey]:

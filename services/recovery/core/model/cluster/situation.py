@@ -24,7 +24,7 @@ from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.stops import is_backup_stop
 from services.recovery.core.model.operations import NO_THREADS, Threads, apply_all, find_started_threads
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
-from services.recovery.core.model.servers.copies import CopyHosts, no_copy_host
+from services.recovery.core.model.recovery import NO_OPTIONS, RecoveryOptions
 from services.recovery.core.model.servers.positions import (
     classify_transactions,
     find_own_transactions,
@@ -189,13 +189,8 @@ class Situation:
 
     Attributes:
         failed: The instance that failed, or, for a switchover, the primary.
-        any_target: A switchover without a named target may choose the best replica.
-        start_replication: After a switchover the old primary replicates from the new one.
-        force: An operator has forced a switchover; see `RecoveryOptions`.
-        accept_loss: An operator has accepted the loss of this failover, whatever the policy allows.
-        must_lose_nothing: This failover may lose no acknowledged write, whatever the policy allows.
+        target: The server to promote, or to which `failed` is to be attached; None: the plan chooses.
         automatic: No operator has requested the recovery.
-        has_agent: An agent responds on the host of the failed instance, and knows its process.
         fence: The result of the attempt to make the failed primary read-only; None: there was none.
         rescue: The result of fetching the failed primary's binary log through the agent on its host; None: there was
             none.
@@ -207,11 +202,7 @@ class Situation:
         excluded: Replicas that died during this recovery, or could not be promoted, with the reason.
         stuck: Replicas that do not apply their relay log, with the reason.
         extra: For a rejoin, the classification of the server's errant transactions; None if there is none.
-        primary_donor: A rebuild must copy from the primary.
-        rebuild_hook: The hook that copies a server, as steps name it; empty: there is none.
-        copy_hosts: What the agents on the database hosts report about their ability to copy a server.
         passed_over: Replicas that were chosen instead of the most advanced replica, and failed to catch up with it.
-        catch_up_timeout: Longest wait for a replica that has changes to apply.
         dead_intermediates: Dead replicas whose own replicas are candidates. A running failover sets this to the sources
             of the descendants that it has frozen. If None, they are selected from the snapshot.
     """
@@ -221,11 +212,8 @@ class Situation:
     now: datetime
     kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY
     target: InstanceKey | None = None
-    any_target: bool = False
-    start_replication: bool = True
-    force: bool = False
+    options: RecoveryOptions = NO_OPTIONS
     automatic: bool = False
-    has_agent: bool = False
     fence: StepResult | None = None
     rescue: RescueResult | None = None
     ended: frozenset[InstanceKey] = frozenset()
@@ -237,13 +225,7 @@ class Situation:
     stuck: Mapping[InstanceKey, str] = field(default_factory=dict)
     passed_over: frozenset[InstanceKey] = frozenset()
     extra: ExtraTransactions | None = None
-    primary_donor: bool = False
-    rebuild_hook: str = ""
-    copy_hosts: CopyHosts = no_copy_host
-    catch_up_timeout: timedelta = timedelta(seconds=10)
     dead_intermediates: frozenset[InstanceKey] | None = None
-    accept_loss: bool = False
-    must_lose_nothing: bool = False
 
     @property
     def snapshot(self) -> TopologySnapshot:
@@ -252,6 +234,14 @@ class Situation:
     @property
     def policy(self) -> Policy:
         return self.cluster.policy
+
+    @property
+    def catch_up_timeout(self) -> timedelta:
+        """The longest wait for a replica that has changes to apply."""
+        return self.options.catch_up_timeout or self.cluster.means.apply_timeout
+
+    def with_options(self, **changes: Any) -> Situation:
+        return replace(self, options=replace(self.options, **changes))
 
     def with_readings(self, readings: Iterable[Instance]) -> Situation:
         return replace(self, cluster=self.cluster.with_readings(readings))

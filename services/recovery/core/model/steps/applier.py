@@ -8,7 +8,7 @@ from datetime import timedelta
 from services.recovery.core.model.recovery import PromotionPosition, RecoveryOptions
 from services.recovery.core.model.servers.positions import with_relay_log_applied
 from services.recovery.core.model.step import RecoveryKind, StepState
-from services.recovery.core.model.steps.command import Command, Context, DryRun, StepResult
+from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
 from services.shared.group.record import SavedFlushing
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import BinlogPosition
@@ -43,7 +43,7 @@ class ApplierCommand(Command):
         """The server that has the transactions to apply."""
         return self.step.source
 
-    def begin(self, context: Context) -> Command:
+    def begin(self, run: RunState) -> Command:
         recovery, options = self.recovery, self.recovery.options or RecoveryOptions()
         received_sets = (
             candidate.received_gtid_set for candidate in recovery.candidates if candidate.instance == self.holder
@@ -54,7 +54,7 @@ class ApplierCommand(Command):
         return replace(
             self,
             target=self.target or next(received_sets, ""),
-            timeout=context.apply_timeout,
+            timeout=run.apply_timeout,
             resets_on_progress=resets_on_progress,
         )
 

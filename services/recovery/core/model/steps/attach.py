@@ -9,7 +9,7 @@ from datetime import timedelta
 from services.recovery.core.model.operations import ChangeSource, Operations, StartReplica, StopReplica
 from services.recovery.core.model.sequences import create_channel, position_by_commit_times
 from services.recovery.core.model.step import Step, StepKind, make_step
-from services.recovery.core.model.steps.command import Command, Context
+from services.recovery.core.model.steps.command import Command, RunState
 from services.shared.group.record import EffectKind
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -28,11 +28,14 @@ class ChannelCommand(Command):
     replicas: tuple[Instance, ...] = ()
     remembered: ReplicationChannel | None = None
 
-    def begin(self, context: Context) -> Command:
-        key, replicas = self.step.instance, context.snapshot.direct_replicas(self.successor)
+    def begin(self, run: RunState) -> Command:
+        key, replicas = self.step.instance, run.snapshot.direct_replicas(self.successor)
         other_replicas = tuple(replica for replica in replicas if replica.key != key and replica.responds)
         return replace(
-            self, was_primary=context.was_primary(key), replicas=other_replicas, remembered=context.remembered_channel
+            self,
+            was_primary=run.cluster.may_be_former_primary(key),
+            replicas=other_replicas,
+            remembered=run.cluster.remembered_channel,
         )
 
 

@@ -11,18 +11,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import ClassVar, Protocol
 
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.hooks import HookCall, HookPoint
 from services.recovery.core.model.operations import Degrade, EndDegradation, Operations, SetSemiSync, dialect_of
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.shared.group.record import EffectKind
-from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -69,28 +69,16 @@ class GuardResult(StepResult):
         return cls(step.number, StepState.FAILED, error=reason, refusal=refusal)
 
 
-@dataclass(frozen=True, slots=True)
-class Context:
-    """The state of a recovery at the moment when steps begin.
+class RunState(Protocol):
+    """The attributes of a `Run` that a step reads when it begins."""
 
-    Attributes:
-        snapshot: The topology as discovery sees it now.
-        was_primary: Returns False for a server that is known to be no former primary.
-        has_agent: An agent responds on the host of the failed primary.
-        apply_timeout: Longest time without progress of an applier, or the limit of the request.
-        remembered_channel: The channel that the cluster's replicas had most recently.
-        hook_calls: Returns the calls of the hooks of a point, in order.
-        writes_closed: An operator has closed the writes of the cluster.
-    """
-
+    cluster: Cluster
     snapshot: TopologySnapshot
     now: datetime
-    was_primary: Callable[[InstanceKey | None], bool]
     has_agent: bool
     apply_timeout: timedelta
-    remembered_channel: ReplicationChannel | None
-    hook_calls: Callable[[HookPoint], tuple[HookCall, ...]]
-    writes_closed: bool
+
+    def list_hook_calls(self, point: HookPoint) -> tuple[HookCall, ...]: ...
 
 
 class DryRun(Protocol):
@@ -165,7 +153,7 @@ class Command:
 
     # Start and end.
 
-    def begin(self, context: Context) -> Command:
+    def begin(self, run: RunState) -> Command:
         """Return the command with the arguments that follow from the state of its recovery."""
         return self
 

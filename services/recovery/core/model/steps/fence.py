@@ -28,7 +28,7 @@ from services.recovery.core.model.operations import (
     dialect_of,
 )
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
-from services.recovery.core.model.steps.command import Command, Context, DryRun, StepResult
+from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
 from services.recovery.core.model.steps.read_only import refuse_writes
 from services.shared.group.record import EffectKind
 from services.shared.topology.channel import BinlogPosition
@@ -60,15 +60,15 @@ class FenceCommand(Command):
     hooks: tuple[HookCall, ...] = ()
     interrupts: bool = False
 
-    def begin(self, context: Context) -> Command:
-        command = replace(self, was_primary=context.was_primary(self.step.instance))
+    def begin(self, run: RunState) -> Command:
+        command = replace(self, was_primary=run.cluster.may_be_former_primary(self.step.instance))
         if self.step.instance != self.recovery.failed:  # The agent and the hooks act on the failed server.
             return command
         return replace(
             command,
             urgent=self.recovery.successor is None,
-            by_agent=context.has_agent,
-            hooks=context.hook_calls(HookPoint.FENCE),
+            by_agent=run.has_agent,
+            hooks=run.list_hook_calls(HookPoint.FENCE),
         )
 
     def assume(self, dry_run: DryRun) -> StepResult:

@@ -11,7 +11,7 @@ from services.recovery.core.model.operations import StartReplica, StopReplica
 from services.recovery.core.model.sequences import stop_receiving
 from services.recovery.core.model.servers.positions import get_failover_source, has_applied_relay_log
 from services.recovery.core.model.step import Step, StepKind, make_step
-from services.recovery.core.model.steps.command import Command, Context, DryRun, StepResult
+from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -33,10 +33,10 @@ class FreezeCommand(Command):
 
     current: bool = False
 
-    def begin(self, context: Context) -> Command:
+    def begin(self, run: RunState) -> Command:
         assert self.instance is not None
-        failed = context.snapshot.instances.get(self.recovery.failed)
-        return replace(self, current=is_reading_current(self.instance, failed, context.now))
+        failed = run.snapshot.instances.get(self.recovery.failed)
+        return replace(self, current=is_reading_current(self.instance, failed, run.now))
 
     def finish_step(self, result: StepResult, now: datetime) -> Step:
         """Return the step with an undo for the channel that was really stopped. Its name may differ from the plan."""

@@ -14,7 +14,7 @@ from services.recovery.core.model.operations import EnableEvent, Operations, Set
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.sequences import remove_channels, repoint, resume_replication
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
-from services.recovery.core.model.steps.command import Command, Context, DryRun, StepResult
+from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
 from services.recovery.core.model.steps.read_only import refuse_writes
 from services.shared.group.record import EffectKind
 from services.shared.topology.instance import Instance
@@ -33,8 +33,8 @@ class PromoteCommand(Command):
 
     writes_closed: bool = False
 
-    def begin(self, context: Context) -> Command:
-        return replace(self, writes_closed=context.writes_closed)
+    def begin(self, run: RunState) -> Command:
+        return replace(self, writes_closed=run.cluster.is_closed)
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         return PromoteResult(self.step.number, StepState.DONE, reading=server)

@@ -15,7 +15,7 @@ from services.recovery.core.model.servers.copies import (
 from services.recovery.core.model.servers.inventory import Inventory
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.model.steps.attach import ChannelCommand
-from services.recovery.core.model.steps.command import Command, Context, DryRun, StepResult
+from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
 from services.recovery.core.model.steps.hook import HookCommand
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -70,10 +70,10 @@ class CopyCommand(DataCommand):
     kind = StepKind.COPY
     hold = timedelta(seconds=30)
 
-    def begin(self, context: Context) -> Command:
+    def begin(self, run: RunState) -> Command:
         if self.step.subject in ("", BY_AGENTS):
             return self
-        (call,) = context.hook_calls(HookPoint.REBUILD)
+        (call,) = run.list_hook_calls(HookPoint.REBUILD)
         return CopyByHookCommand(self.step, self.recovery, self.instance, call=call)
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:

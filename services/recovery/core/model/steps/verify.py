@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from services.recovery.core.model.step import Step, StepKind
-from services.recovery.core.model.steps.command import Command, Context, DryRun, StepResult
+from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -47,8 +47,8 @@ class VerifyCommand(Command):
     transfer: Transfer | None = None
     writes_closed: bool = False
 
-    def begin(self, context: Context) -> Command:
-        return replace(self, writes_closed=context.writes_closed or self.recovery.suspended is not None)
+    def begin(self, run: RunState) -> Command:
+        return replace(self, writes_closed=run.cluster.is_closed or self.recovery.suspended is not None)
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         return self.done(reading=server)

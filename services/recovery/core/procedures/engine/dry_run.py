@@ -14,7 +14,7 @@ from uuid import UUID
 
 from services.recovery.core.model.cluster.situation import Situation, as_unreachable, instance_of
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.recovery import AUTOMATIC, Recovery, RecoveryOptions
+from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.servers.positions import (
     get_executed,
     get_received,
@@ -27,18 +27,11 @@ from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.core.procedures.planning import plan_recovery
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.safety.no_avoidable_loss import find_abandoned
-from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, SideEffects
 from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
 
 
-def plan(
-    situation: Situation,
-    side_effects: SideEffects = NO_SIDE_EFFECTS,
-    *,
-    until_writable: bool = False,
-    hangs: bool = False,
-) -> Plan:
+def plan(situation: Situation, *, until_writable: bool = False, hangs: bool = False) -> Plan:
     """Return what a recovery would do now, or why it would be refused.
 
     Args:
@@ -50,14 +43,9 @@ def plan(
         return refuse_plan(situation, (), PlanRefusal.NOTHING_TO_DO, reason)
     model = _ServerModel(situation, hangs=hangs)
     snapshot, now = situation.snapshot.with_instances(model.changed.values()), situation.now
-    machine = RecoveryMachine(
-        _build_recovery(situation),
-        situation.catch_up_timeout,
-        situation.cluster,
-        side_effects,
-        # The whole host may crash, with its agent.
-        has_agent=situation.has_agent and not (model.crashes or _is_still_shutting_down(situation)),
-    )
+    machine = RecoveryMachine(_build_recovery(situation), situation.cluster)
+    # The whole host may crash, with its agent.
+    machine.run.has_agent = machine.run.has_agent and not (model.crashes or _is_still_shutting_down(situation))
     commands = deque(machine.start(snapshot, now).commands)
     while commands:
         command = commands.popleft()
@@ -114,15 +102,7 @@ def _build_recovery(situation: Situation) -> Recovery:
         start_time=situation.now,
         successor=situation.target if target_is_primary else None,
         extra=situation.extra,
-        options=RecoveryOptions(
-            situation.target,
-            situation.any_target,
-            situation.start_replication,
-            primary_donor=situation.primary_donor,
-            force=situation.force,
-            accept_loss=situation.accept_loss,
-            only_unacknowledged=situation.must_lose_nothing,
-        ),
+        options=replace(situation.options, successor=situation.target),
     )
 
 

@@ -27,13 +27,12 @@ from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import describe_unreachable, instance_of, is_absent
 from services.recovery.core.model.errors import TooLateToCancel
-from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.operations import PurgeBinaryLogs, StopReplica
 from services.recovery.core.model.plan import PlanRefusal
-from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT, Recovery
+from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepState
 from services.recovery.core.model.steps.catalogue import as_command, get_command_class
-from services.recovery.core.model.steps.command import Command, Context, GuardResult, StepResult
+from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.procedures.changes.procedure import change_topology
 from services.recovery.core.procedures.degrade import degrade_cluster
 from services.recovery.core.procedures.failover import run_failover
@@ -48,14 +47,17 @@ from services.recovery.core.procedures.reopen import reopen_primary
 from services.recovery.core.procedures.rewind import rewind_server
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.procedures.safety.closed_writes import why_closed
-from services.recovery.core.procedures.safety.durability import get_remembered_channel
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_abandons, why_only_copy
 from services.recovery.core.procedures.safety.single_writer import (
     find_possible_writers,
     why_never_writable,
     why_second_writer,
 )
-from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, SideEffects, SideEffectSchedule
+from services.recovery.core.procedures.side_effects import (
+    schedule_background_commands,
+    schedule_hooks_after,
+    schedule_hooks_before,
+)
 from services.recovery.core.procedures.standby import move_for_standby
 from services.recovery.core.procedures.stopped_replica import start_stopped_replica
 from services.recovery.core.procedures.switchover import run_switchover
@@ -128,30 +130,17 @@ class RecoveryMachine:
     def __init__(
         self,
         recovery: Recovery,
-        apply_timeout: timedelta = DEFAULT_APPLY_TIMEOUT,
         cluster: Cluster | None = None,
-        side_effects: SideEffects = NO_SIDE_EFFECTS,
         *,
-        has_agent: bool = False,
-        asks_for_rewinds: bool = False,
         procedure: Callable[[Run], Procedure[None]] | None = None,
     ) -> None:
         """Continue from the current state of a recovery.
 
         Args:
-            apply_timeout: Longest time without progress of the candidate's applier, unless the request sets a limit.
             cluster: The current state of the cluster. None means a cluster without a record, with the default policy.
-            has_agent: See `Situation`.
-            asks_for_rewinds: See `Run`.
             procedure: Runs only this part of the recovery. None runs the whole procedure for the recovery's kind.
         """
-        self.run = Run(recovery, cluster or Cluster(recovery.cluster_id), apply_timeout)
-        self.run.rebuild_hook = next((hook.subject for hook in side_effects.hooks.at(HookPoint.REBUILD)), "")
-        self.run.has_agent = has_agent and PROCEDURES[recovery.kind] is run_failover
-        self.run.asks_for_rewinds = asks_for_rewinds
-        self.run.copy_hosts = side_effects.copy_hosts
-        self.run.has_routers = side_effects.has_routers
-        self._side_effects = SideEffectSchedule(self.run, side_effects)
+        self.run = Run(recovery, cluster or Cluster(recovery.cluster_id))
         self._late_fences = LateFences(self.run)
         self._procedure = self._wrap_in_hooks(procedure or PROCEDURES[recovery.kind])
         self._running: dict[int, Command] = {}
@@ -181,7 +170,7 @@ class RecoveryMachine:
         if self.run.is_other_server(self.run.subject):
             self.run.observe(self.run.subject)
         self.run.has_agent &= not is_absent(self.run.subject)  # The agent's files belong to another server.
-        self._side_effects.replicas = tuple(replica.key for replica in snapshot.direct_replicas(self.recovery.failed))
+        self.run.first_replicas = tuple(replica.key for replica in snapshot.direct_replicas(self.recovery.failed))
 
     def record_registration(self, now: datetime) -> None:
         """Record how long it took to register the recovery in the journal."""
@@ -412,12 +401,12 @@ class RecoveryMachine:
         run = self.run
         try:
             if self.recovery.state is RecoveryState.RUNNING:
-                yield from self._run_one_by_one(self._side_effects.schedule_hooks_before())
+                yield from self._run_one_by_one(schedule_hooks_before(run))
                 yield from procedure(run)
         except Abort as abort:
             run.abort = run.abort or abort
             run.end(RecoveryState.CANCELLED if self.recovery.cancelled_by else RecoveryState.FAILED, str(abort))
-        yield from self._run_one_by_one(self._side_effects.schedule_hooks_after())
+        yield from self._run_one_by_one(schedule_hooks_after(run))
 
     def _run_one_by_one(self, commands: Iterable[Command]) -> Procedure[None]:
         for command in commands:
@@ -450,9 +439,8 @@ class RecoveryMachine:
         announced = run.take_announced(steps)
         intents = [intent or self._record_intent(step) for step, intent in zip(steps, announced, strict=True)]
         run.announced, self._can_do_without = intents[len(commands) :], batch.can_do_without
-        context = self._build_context()
         self._awaited = [
-            self._start_command(self._attach_intent(command, intent).begin(context))
+            self._start_command(self._attach_intent(command, intent).begin(run))
             for command, intent in zip(commands, intents, strict=False)
         ]
         self._start_background_commands()
@@ -467,7 +455,7 @@ class RecoveryMachine:
         return self._take_actions(journaled_steps)
 
     def _start_background_commands(self) -> None:
-        for command in self._side_effects.schedule_background_commands():
+        for command in schedule_background_commands(self.run):
             self._start_outside_procedure(command)
 
     def _take_actions(self, journaled_steps: Iterable[Step] = ()) -> Actions:
@@ -493,19 +481,6 @@ class RecoveryMachine:
     def _attach_intent(self, command: Command, intent: Step) -> Command:
         server = command.instance or (self.run.server(intent.instance) if intent.instance else None)
         return replace(command, step=intent, started_in=self.recovery, instance=server)
-
-    def _build_context(self) -> Context:
-        run = self.run
-        return Context(
-            run.snapshot,
-            run.now,
-            was_primary=lambda key: run.cluster.record is None or key in run.cluster.replaced,
-            has_agent=run.has_agent,
-            apply_timeout=run.apply_timeout,
-            remembered_channel=get_remembered_channel(run.cluster.remembered),
-            hook_calls=self._side_effects.list_hook_calls,
-            writes_closed=run.cluster.is_closed,
-        )
 
     def _start_command(self, command: Command) -> Command:
         self._running[command.step.number] = command

@@ -219,7 +219,8 @@ def _choose_successor(
 ) -> InstanceKey:
     """Return the best replica that can replace the primary, and can keep the durability without `leaving`."""
     cluster = context.cluster.with_drained(leaving)
-    situation = replace(context.situation, kind=RecoveryKind.SWITCHOVER, cluster=cluster, any_target=True)
+    situation = replace(context.situation, kind=RecoveryKind.SWITCHOVER, cluster=cluster)
+    situation = situation.with_options(choose_successor=True)
     staying_keys = [replica.key for replica in situation.replicas if replica.key not in leaving]
     reasons = [] if staying_keys else ["no replica would stay in service"]
     for successor in [context.server(requested_successor).key] if requested_successor else [None, *staying_keys]:

@@ -32,7 +32,7 @@ from services.shared.registry.durability import (
 )
 from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, LossRule, stored_policy
 from services.shared.topology.channel import ReplicationChannel, UpstreamState
-from services.shared.topology.convert import channel_from_proto, channel_to_proto, key_from_proto
+from services.shared.topology.convert import channel_to_proto, key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import may_have_started_after, started_after
@@ -341,10 +341,6 @@ def has_replicated_commits(situation: Situation) -> bool:
     """Return whether a replica has received every commit that a MariaDB primary had completed at its last reading."""
     position = situation.primary.semi_sync.committed_position
     return any(has_received(replica, situation.failed, position) for replica in situation.direct_replicas)
-
-
-def get_remembered_channel(state: DurabilityState) -> ReplicationChannel | None:
-    return channel_from_proto(state.channel) if state.HasField("channel") else None
 
 
 def build_state_before_step(cluster: Cluster, step: Step) -> DurabilityState | None:

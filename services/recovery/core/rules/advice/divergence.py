@@ -102,7 +102,7 @@ def explain_needed_rebuild(inputs: DecisionInput, member: Member) -> tuple[str, 
 
 
 def _advise_automatic_rebuilds(inputs: DecisionInput, member: Member) -> Advice:
-    policy = inputs.policy_of(member.key)
+    policy = inputs.cluster.policy_of(member.key)
     if policy.rebuild_unacknowledged or not policy.rejoin_automatically:
         return NO_ADVICE
     return Advice.of(

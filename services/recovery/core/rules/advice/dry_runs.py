@@ -118,7 +118,7 @@ def build_policy_restore_steps(inputs: DecisionInput, *fields: str) -> tuple[Adv
 
 def prepend_mode_change(inputs: DecisionInput, server: InstanceKey, advice: Advice) -> Advice:
     """Return the advice, preceded by a change to the mode `act` if the current mode would refuse its commands."""
-    policy = inputs.policy_of(server)
+    policy = inputs.cluster.policy_of(server)
     if policy.mode is Mode.ACT:
         return advice
     # The finding is a placeholder, because only the registry of its gate context is needed.
@@ -189,7 +189,7 @@ def advise_restoring_writes(inputs: DecisionInput, primary: InstanceKey) -> Advi
             return promotion
         without_channels = inputs.cluster.with_readings([replace(server, channels=(), co_primary=False)])
         if server.co_primary and not why_change_refused(replace(inputs, cluster=without_channels), opening):
-            is_automatic = inputs.policy_of(primary).recover_read_only_primary
+            is_automatic = inputs.cluster.policy_of(primary).recover_read_only_primary
             reset = advised.reset_replication(primary).that(
                 "ends the co-primary pair", gives_up=CHANNEL_AND_CREDENTIALS, cost=Cost.TIME
             )

@@ -164,7 +164,9 @@ def _can_only_hook_copy(inputs: DecisionInput, server: Instance, primary: Instan
     """Return whether a server needs the `rebuild` hook, because even an upgrade would give it no donor for a clone."""
     situation = inputs.situation(server.key)
     return (
-        inputs.has_rebuild_hook and not _list_upgrade_steps(inputs, server) and needs_hook(server, primary, situation)
+        bool(inputs.cluster.means.rebuild_hook)
+        and not _list_upgrade_steps(inputs, server)
+        and needs_hook(server, primary, situation)
     )
 
 
@@ -226,7 +228,7 @@ def _is_in_use(server: Instance, plan: Plan) -> bool:
 
 
 def _lacks_hook(inputs: DecisionInput, server: Instance) -> bool:
-    return not (inputs.has_rebuild_hook or uses_clone_plugin(dialect_of(server), inputs.cluster.policy))
+    return not (inputs.cluster.means.rebuild_hook or uses_clone_plugin(dialect_of(server), inputs.cluster.policy))
 
 
 def _advise_manual_alternative(inputs: DecisionInput, server: Instance, primary: Instance, plan: Plan) -> Advice:
@@ -293,7 +295,7 @@ def needs_account(server: Instance, kind: RecoveryKind) -> bool:
 
 def _list_account_steps(inputs: DecisionInput, server: Instance, kind: RecoveryKind) -> list[ByHand]:
     """Return a step for a missing replication account. A dry run does not detect that."""
-    if inputs.has_replication_account or not needs_account(server, kind):
+    if inputs.cluster.means.has_replication_account or not needs_account(server, kind):
         return []
     return [ByHand("set mysql.replication_user and its password file on every node, and restart the nodes")]
 
@@ -336,7 +338,7 @@ def _will_rejoin(inputs: DecisionInput, server: Instance) -> bool:
 
     Its last transactions are unknown until then, so it may need a rebuild instead.
     """
-    if not inputs.policy_of(server.key).rejoin_automatically or _list_account_steps(
+    if not inputs.cluster.policy_of(server.key).rejoin_automatically or _list_account_steps(
         inputs, server, RecoveryKind.REJOIN
     ):
         return False

@@ -22,7 +22,6 @@ from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.decision.registry_gates import GateContext
 from services.shared.advice.advice import Advice, manual_repair
-from services.shared.registry.policy import Policy
 from services.shared.topology.channel import Upstream
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -224,12 +223,9 @@ class DecisionInput:
         gate_time: When a precondition of recoveries, such as a downtime, last changed, or a server returned; evidence
             of a failure must be newer.
         durability_differs: The semi-sync settings of the servers differ from the cluster's durability.
-        has_replication_account: This node is configured with a replication account, for servers without a channel.
         other_record: Returns the member of another cluster that has a server UUID.
-        policy_of: Returns the policy of a server.
         situation: Returns the input of a plan for a server.
         plan: Returns the dry run of a procedure.
-        has_rebuild_hook: This node is configured with a rebuild hook.
         tails: For each server whose start waits for this decision, the GTID set that its agent could cut from its log.
     """
 
@@ -239,13 +235,10 @@ class DecisionInput:
     now: datetime
     gate_time: datetime | None
     durability_differs: bool
-    has_replication_account: bool
     other_record: Callable[[str], MemberRecord | None]
-    policy_of: Callable[[InstanceKey], Policy]
     gate_context: Callable[[Finding], GateContext]
     situation: Callable[[InstanceKey], Situation]
     plan: Callable[[Action], Plan]
-    has_rebuild_hook: bool = False
     tails: Mapping[InstanceKey, str] = field(default_factory=dict)
 
     @property

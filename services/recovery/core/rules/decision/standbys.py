@@ -128,7 +128,7 @@ def _is_movable(inputs: DecisionInput, server: Member) -> bool:
     (channel,) = reading.channels
     is_running = not channel.is_receiver_stopped and channel.is_applying
     is_movable = is_running and channel.gtid_positioning and not reading.errant_gtid_set
-    return is_movable and inputs.policy_of(server.key).mode is Mode.ACT
+    return is_movable and inputs.cluster.policy_of(server.key).mode is Mode.ACT
 
 
 # The state.

@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.model.cluster.means import Means
 from services.recovery.core.model.cluster.situation import Situation
+from services.recovery.core.model.hooks import HookPoint, Hooks
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.servers.copies import (
     BY_AGENTS,
@@ -20,10 +22,12 @@ from services.recovery.core.procedures.rebuild import plan_rebuild
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.server import Flavor, MariadbGtidState, ServerSettings
+from tests.support.recovery import side_effect_handlers
 from tests.support.recovery.topologies import NOW, READ, P, cluster_of, key, primary, replica, snapshot
 
 READY = CopyHost(tool_version="10.11.9", data_bytes=10 << 30, free_bytes=20 << 30)
 HOOK = "rebuild/restore"
+WITH_HOOK = Means(Hooks((side_effect_handlers.hook(HookPoint.REBUILD, "restore"),)))
 
 
 def planned(
@@ -37,7 +41,8 @@ def planned(
     servers = snapshot(primary(reading=READ, **facts), donor, recipient)
     cluster = replace(cluster_of(), snapshot=servers, policy=Policy(rebuild_by_hook=by_hook))
     by_key = {key(name): hosts.get(name, READY) for name in "pab"}
-    return plan_rebuild(Situation(cluster, key("b"), NOW, target=P, rebuild_hook=hook, copy_hosts=by_key.get))
+    means = replace(WITH_HOOK if hook else Means(), copy_hosts=by_key.get)
+    return plan_rebuild(Situation(replace(cluster, means=means), key("b"), NOW, target=P))
 
 
 @pytest.mark.parametrize(
@@ -91,7 +96,7 @@ def test_donor_has_all_writes_of_a_former_primary(donor_gtids: str, donor: str) 
         replica("a", io_state=ThreadState.ON, settings=settings, server_id=2, **having(donor_gtids)),
         replica("b", channels=(), server_id=7, **having("0-7-103")),
     )
-    situation = Situation(replace(cluster_of(), snapshot=servers), key("b"), NOW, target=P, rebuild_hook=HOOK)
+    situation = Situation(replace(cluster_of(), snapshot=servers, means=WITH_HOOK), key("b"), NOW, target=P)
     assert plan_rebuild(situation).steps[-1].source == key(donor)
 
 

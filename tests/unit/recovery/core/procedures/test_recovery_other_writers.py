@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import timedelta
 
 import pytest
 
@@ -22,7 +21,7 @@ def steps_for(semi_sync: SemiSync, *, obeys: bool = False) -> list[Step]:
     """Return the steps on a writable replica; unless it `obeys`, none of them has an effect."""
     writable = mariadb_replica("a", read_only=False, super_read_only=None, semi_sync=semi_sync)
     cluster = cluster_of(mariadb_primary(), writable)
-    run = Run(Recovery("r", RecoveryKind.DEAD_PRIMARY, CLUSTER, P), cluster, timedelta(seconds=1))
+    run = Run(Recovery("r", RecoveryKind.DEAD_PRIMARY, CLUSTER, P), cluster)
     run.snapshot, steps = cluster.snapshot, []
     for together in stop_other_writers(run):
         steps += [step for step in together.steps if isinstance(step, Step)]

@@ -32,7 +32,7 @@ def test_replica_that_is_still_receiving_ends_no_outage(receiving: str, outage: 
     ]
     steps, cluster = (promote, publish, *repoints), cluster_of(primary(), a, b, c)
     recovery = Recovery("r", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, successor=a.key, failure_time=NOW, steps=steps)
-    run = Run(recovery, cluster, SECOND)
+    run = Run(recovery, cluster)
     run.snapshot = cluster.snapshot
     for step, name in zip(repoints, "bc", strict=True):
         if name in receiving:
@@ -67,7 +67,7 @@ def test_time_without_a_leader_counts_only_if_no_server_could_commit(
         record = ClusterRecord(CLUSTER, "", a.key, a.server_uuid, 2, publish_time=NOW + SECOND, recovery_id="r")
         cluster = replace(cluster, record=record)
     steps = (block, lost, promote, publish, repoint)
-    run = Run(Recovery("r", RecoveryKind.SWITCHOVER, CLUSTER, P, successor=a.key, steps=steps), cluster, SECOND)
+    run = Run(Recovery("r", RecoveryKind.SWITCHOVER, CLUSTER, P, successor=a.key, steps=steps), cluster)
     run.snapshot = cluster.snapshot
     run.served_times = {key: resumed for name, key in (("p", P), ("a", a.key)) if name == serving}
 

@@ -18,7 +18,18 @@ from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor
-from tests.support.recovery.topologies import ACKER, READ, SEMI_SYNC, UNREADABLE, P, key, planned, primary, replica
+from tests.support.recovery.topologies import (
+    ACKER,
+    ANY_SUCCESSOR,
+    READ,
+    SEMI_SYNC,
+    UNREADABLE,
+    P,
+    key,
+    planned,
+    primary,
+    replica,
+)
 
 REPLICA = st.fixed_dictionaries(
     {
@@ -62,14 +73,14 @@ def test_order_of_the_readings_plays_no_part(
     instances = servers(fleet)
     shuffled = instances.copy()
     chance.shuffle(shuffled)
-    facts: dict[str, Any] = {"policy": policy, "kind": kind, "target": key("a"), "any_target": True}
+    facts: dict[str, Any] = {"policy": policy, "kind": kind, "target": key("a"), "options": ANY_SUCCESSOR}
     assert planned(*instances, **facts) == planned(*shuffled, **facts)
 
 
 @given(FLEET, POLICY, KIND)
 def test_nobody_is_promoted_who_must_not_be(fleet: list[dict[str, Any]], policy: Policy, kind: RecoveryKind) -> None:
     instances = {each.key: each for each in servers(fleet)}
-    made = planned(*instances.values(), policy=policy, kind=kind, target=key("a"), any_target=True)
+    made = planned(*instances.values(), policy=policy, kind=kind, target=key("a"), options=ANY_SUCCESSOR)
     for step in made.steps:
         if step.kind is not StepKind.PROMOTE or step.instance in (None, P):
             continue
@@ -102,7 +113,7 @@ def test_plan_never_loses_more_than_stated(fleet: list[dict[str, Any]], policy: 
 
 @given(FLEET, POLICY, KIND)
 def test_every_replica_is_accounted_for(fleet: list[dict[str, Any]], policy: Policy, kind: RecoveryKind) -> None:
-    made = planned(*servers(fleet), policy=policy, kind=kind, target=key("a"), any_target=True)
+    made = planned(*servers(fleet), policy=policy, kind=kind, target=key("a"), options=ANY_SUCCESSOR)
     chosen = [each for each in made.candidates if each.verdict is CandidateVerdict.CHOSEN]
     assert [each.rank for each in made.candidates if each.rank] == list(range(1, 1 + sum(
         1 for each in made.candidates if each.rank

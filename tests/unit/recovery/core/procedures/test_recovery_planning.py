@@ -16,6 +16,7 @@ from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, PromotionRule
 from tests.support.recovery.topologies import (
+    ANY_SUCCESSOR,
     NOW,
     READ,
     UNREADABLE,
@@ -173,24 +174,24 @@ TARGETS = [
     pytest.param([healthy("a")], {}, "a", None, id="the only replica"),
     pytest.param([], {}, None, PlanRefusal.NO_REPLICAS, id="no replicas"),
     pytest.param([healthy("a"), healthy("b")], {}, None, PlanRefusal.SUCCESSOR_NOT_INDICATED, id="which one?"),
-    pytest.param([healthy("a", 90), healthy("b")], {"any_target": True}, "b", None, id="the best"),
+    pytest.param([healthy("a", 90), healthy("b")], {"options": ANY_SUCCESSOR}, "b", None, id="the best"),
     pytest.param(
         [healthy("a", 90, promotion_rule=PromotionRule.PREFER), healthy("b")],
-        {"any_target": True},
+        {"options": ANY_SUCCESSOR},
         "a",
         None,
         id="the preferred one",
     ),
     pytest.param(
         [healthy("a", lag=timedelta(seconds=21)), healthy("b", 90)],
-        {"any_target": True},
+        {"options": ANY_SUCCESSOR},
         "b",
         None,
         id="not the late one",
     ),
     pytest.param(
         [healthy("a", log_bin=False), healthy("b", log_bin=False)],
-        {"any_target": True},
+        {"options": ANY_SUCCESSOR},
         None,
         PlanRefusal.SUCCESSOR_NOT_DEDUCIBLE,
         id="no replica could be a source",

@@ -39,6 +39,7 @@ from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import (
     ACKER,
+    ANY_SUCCESSOR,
     CLUSTER,
     NOW,
     READ,
@@ -110,7 +111,7 @@ def test_plan_and_run_have_the_same_statements_in_the_same_order(
     servers.append(old_primary if kind is RecoveryKind.DEAD_PRIMARY else replace(old_primary, reading=READ))
     policy = Policy(loss_rule=rule)
 
-    plan = planned(*servers, kind=kind, policy=policy, any_target=True)
+    plan = planned(*servers, kind=kind, policy=policy, options=ANY_SUCCESSOR)
     recovery = run(fleet_of(*servers), recovery_of(kind, options=RecoveryOptions(choose_successor=True)), policy)
 
     assert recovery.state.succeeded is (plan.successor is not None), recovery.error

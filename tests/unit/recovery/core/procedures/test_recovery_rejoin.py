@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -137,7 +136,7 @@ def test_primary_is_owed_its_writes_unless_it_was_reopened_after_its_import(
     record, pairs = record_of(present(), fenced=former()), map(str.split, history.split(", "))
     taken = number_steps(Step(0, StepKind(kind), N, state=StepState(state)) for kind, state in pairs)
     rejoin = replace(RECOVERY, kind=RecoveryKind.REJOIN, successor=N, steps=taken)
-    run = Run(rejoin, cluster_of(record=record), timedelta(seconds=10))
+    run = Run(rejoin, cluster_of(record=record))
     run.snapshot, run.now = cluster_of(former(), present()).snapshot, NOW
     assert any(note.owes_writes for note in build_final_notes(record, run)) is is_rollback_pending
 

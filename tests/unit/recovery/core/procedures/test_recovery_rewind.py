@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +18,7 @@ from services.recovery.controller.deposed_watcher import DeposedWatcher
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.drift import needs_row_check
+from services.recovery.core.model.cluster.means import Means
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.agents import AgentFailed, AgentRefused
@@ -159,8 +159,9 @@ def test_only_mariadb_needs_a_check_of_its_rows_and_no_copy_does() -> None:
 
 
 def fence_in(cluster: Cluster, **facts: Any) -> Run:
-    run = Run(Recovery("r", RecoveryKind.FENCE, CLUSTER, P, **facts), cluster, timedelta(seconds=1))
-    run.snapshot, run.now, run.asks_for_rewinds = cluster.snapshot, NOW, True
+    cluster = replace(cluster, means=Means(asks_for_rewinds=lambda _: True))
+    run = Run(Recovery("r", RecoveryKind.FENCE, CLUSTER, P, **facts), cluster)
+    run.snapshot, run.now = cluster.snapshot, NOW
     return run
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -188,7 +187,7 @@ def test_copy_has_the_drift_that_its_donor_gets_meanwhile() -> None:
     copy = Step(1, StepKind.COPY, B.key, source=A.key, state=StepState.DONE)
     steps, cluster = (copy, replace(copy, kind=StepKind.COMPARE)), cluster_of(UP, A, B, record=RECORD)
     rebuild = Recovery("r", RecoveryKind.REBUILD, CLUSTER, B.key, state=RecoveryState.SUCCEEDED, steps=steps)
-    run = Run(rebuild, cluster, timedelta(seconds=1))
+    run = Run(rebuild, cluster)
     run.snapshot = cluster.snapshot
     assert [(note.endpoint, note.drift) for note in build_final_notes(drifting(A, SKIPPED), run)] == [
         (B.key, (SKIPPED,))
@@ -231,7 +230,7 @@ def test_intent_of_a_change_stores_its_drift(kind: ChangeKind, step: Step, drift
     record = RECORD if kind is ChangeKind.INJECT_EMPTY else with_facts(RECORD, A, stop_cause=StopCause.CONFLICT)
     cluster, change = cluster_of(UP, A, B, record=record), ChangePlan(kind, CLUSTER, A.key)
     recovery = Recovery("r", RecoveryKind.TOPOLOGY_CHANGE, CLUSTER, A.key, change=change, steps=(intent,))
-    run = Run(recovery, cluster, timedelta(seconds=1))
+    run = Run(recovery, cluster)
     run.snapshot = cluster.snapshot
 
     for notes in (build_step_notes(run, [intent]), build_final_notes(record, run)):

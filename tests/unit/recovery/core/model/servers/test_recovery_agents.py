@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 from primacy.recovery.v1.health_pb2 import AgentReport
 
+from services.recovery.core.model.cluster.means import Means
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.agents import LogOffer, PortRule, choose_port_rule
@@ -77,11 +78,14 @@ class FleetWithAgent(FakeFleet):
 def fail_over(fleet: FakeFleet, policy: Policy, commands: int = 1000, *, stays: bool = True) -> Recovery:
     """Run a failover whose leader dies after so many commands; `stays`: the next one has the agent too."""
     recovery = Recovery("r-1", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, start_time=NOW)
-    machine, journal = RecoveryMachine(recovery, cluster=cluster_of(policy=policy), has_agent=True), Journal(recovery)
+    machine, journal = (
+        RecoveryMachine(recovery, cluster_of(policy=policy, means=Means(has_agent=lambda _: True))),
+        Journal(recovery),
+    )
     try:
         drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet, commands)
     except Crash:
-        machine = RecoveryMachine(journal.recovery, cluster=cluster_of(policy=policy), has_agent=stays)
+        machine = RecoveryMachine(journal.recovery, cluster_of(policy=policy, means=Means(has_agent=lambda _: stays)))
         drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
     return journal.recovery
 

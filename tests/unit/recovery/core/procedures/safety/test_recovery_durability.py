@@ -16,6 +16,7 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState, Setting
 from lab.eventually import eventually
 from lab.nodes.registry_items import policy_item
 from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.means import Means
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import (
     Operations,
@@ -40,7 +41,6 @@ from services.recovery.core.procedures.safety.durability import (
     list_failover_warnings,
 )
 from services.recovery.core.procedures.safety.startup_options import build_required_options
-from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.procedures.upstream import plan_upstreams, upstream_steps
 from services.shared.group.record import EffectKind, ServerEffect, unix_ms_of
 from services.shared.registry.durability import why_not_in_force
@@ -63,6 +63,7 @@ from tests.support.recovery.driven import Journal, drive
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, running
 from tests.support.recovery.topologies import (
+    ANY_SUCCESSOR,
     CLUSTER,
     NOW,
     READ,
@@ -194,7 +195,7 @@ def test_remembered_wait_is_restored_only_after_a_restart(uptime: timedelta, exp
 def test_key_value_store_does_not_wait_for_the_repoint_beside_the_publication() -> None:
     fleet = FakeFleet(primary(reading=READ, semi_sync=WAITS), live("a"), live("b"))
     recovery = Recovery("r", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, start_time=NOW)
-    machine = RecoveryMachine(recovery, cluster=in_force("a", "b"), side_effects=SideEffects(stores=("consul",)))
+    machine = RecoveryMachine(recovery, replace(in_force("a", "b"), means=Means(stores=("consul",))))
     commands = list(machine.start(fleet.snapshot(), NOW).commands)
 
     while command := next((other for other in commands if other.kind not in (StepKind.REPOINT, StepKind.STORE)), None):
@@ -209,7 +210,7 @@ def test_key_value_store_does_not_wait_for_the_repoint_beside_the_publication() 
 @pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER, RecoveryKind.RESTARTED_PRIMARY])
 def test_no_server_becomes_writable_before_it_waits(kind: RecoveryKind) -> None:
     server = primary(reading=READ, semi_sync=WAITS, read_only=kind is RecoveryKind.RESTARTED_PRIMARY)
-    plan = planned(server, live("a"), kind=kind, cluster=in_force("a"), any_target=True)
+    plan = planned(server, live("a"), kind=kind, cluster=in_force("a"), options=ANY_SUCCESSOR)
     (step,) = (step for step in plan.steps if step.enables_writes)
     assert step.operations[0] == SetSemiSync(True, None, 1, FOREVER, "AFTER_SYNC", True)
 
@@ -310,7 +311,7 @@ def test_import_is_started_again_after_its_restart_has_failed() -> None:
 @pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER])
 def test_new_primary_stops_acknowledging_before_it_imports(kind: RecoveryKind) -> None:
     old = primary(reading=READ, semi_sync=WAITS, upstreams=(IMPORT,))
-    plan = planned(old, live("a"), kind=kind, cluster=importing(UpstreamState.ACCEPTED), any_target=True)
+    plan = planned(old, live("a"), kind=kind, cluster=importing(UpstreamState.ACCEPTED), options=ANY_SUCCESSOR)
     (step,) = (step for step in plan.steps if (step.kind, step.instance) == (StepKind.UPSTREAM, key("a")))
     assert (step.operations[0], step.operations[-1]) == (SetSemiSync(replica=False), StartReplica(channel="legacy"))
 
@@ -432,7 +433,7 @@ def test_durability_that_a_cluster_cannot_have_changes_no_recovery(kind: Recover
     is_restarted = kind is RecoveryKind.RESTARTED_PRIMARY
     server = primary(reading=READ, semi_sync=SEMI_SYNC, data_center=site, read_only=is_restarted)
     strict, ordinary = (
-        planned(server, live("a", site), live("b", site), kind=kind, policy=policy, any_target=True)
+        planned(server, live("a", site), live("b", site), kind=kind, policy=policy, options=ANY_SUCCESSOR)
         for policy in (Policy(durability=CROSS_SITE), Policy())
     )
     assert strict.successor

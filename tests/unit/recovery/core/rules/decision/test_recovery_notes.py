@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import timedelta
 
 import pytest
 
@@ -56,7 +55,7 @@ OWED: dict[str, tuple[RecoveryKind, tuple[Step, ...], tuple[bool, Role]]] = {
 def test_what_a_rollback_owes(kind: RecoveryKind, steps: tuple[Step, ...], expected: tuple[bool, Role]) -> None:
     record = record_of(UP, A)
     cluster = cluster_of(UP, A, record=record)
-    run = Run(Recovery("r", kind, CLUSTER, P, state=RecoveryState.FAILED, steps=steps), cluster, timedelta(seconds=1))
+    run = Run(Recovery("r", kind, CLUSTER, P, state=RecoveryState.FAILED, steps=steps), cluster)
     run.snapshot = cluster.snapshot
 
     members = {member.endpoint: member for member in (*record.members, *build_final_notes(record, run))}
@@ -80,7 +79,7 @@ def test_privileged_clients_are_recorded_until_a_rebuild(
     record = record_of(UP, deposed=A)
     record = replace(record, members=tuple(replace(one, has_privileged_clients=was_known) for one in record.members))
     cluster = cluster_of(UP, replace(A, read_only_write_time=NOW if is_written else None), record=record)
-    run = Run(Recovery("r", kind, CLUSTER, A.key, state=RecoveryState.SUCCEEDED), cluster, timedelta(seconds=1))
+    run = Run(Recovery("r", kind, CLUSTER, A.key, state=RecoveryState.SUCCEEDED), cluster)
     run.snapshot = cluster.snapshot.with_instances([A])  # The fence has ended the writes.
 
     members = {member.endpoint: member for member in (*record.members, *build_final_notes(record, run))}
@@ -106,7 +105,7 @@ def test_only_a_compared_copy_ends_drift(steps: tuple[Step, ...], expected: tupl
     record = replace(record_of(UP), members=(*record_of(UP).members, copied))
     cluster = cluster_of(UP, A, record=record)
     recovery = Recovery("r", RecoveryKind.REBUILD, CLUSTER, A.key, state=RecoveryState.FAILED, successor=P, steps=steps)
-    run = Run(recovery, cluster, timedelta(seconds=1))
+    run = Run(recovery, cluster)
     run.snapshot = cluster.snapshot
 
     (note,) = build_final_notes(record, run)
