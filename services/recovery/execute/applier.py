@@ -173,7 +173,7 @@ def await_file_position(
     if end is None or not work.session.dialect.mariadb:
         return state, ""
     rest, was_idle = pauses(), False
-    while (channel := state.channel_from(source)) is not None and not has_reached(state, source, end):
+    while (channel := state.channel_from(source)) is not None and not state.has_applied(source, end):
         is_idle = has_received(state, source, end) and work.session.is_applier_idle(channel.name)
         if is_idle and was_idle:  # A parallel worker also looks idle just before it wakes up.
             break
@@ -193,8 +193,7 @@ def _count_missing(target: GtidSet, replica: Instance) -> int:
 
 
 def with_gtid_set(work: AnyWork, outcome: str, state: Instance) -> StepResult:
-    channel = state.channel_from(work.command.step.source) if work.command.step.source else None
-    position = channel.executed_position if channel else None
+    position = state.applied_position(work.command.step.source) if work.command.step.source else None
     return ApplierResult(work.number, StepState.DONE, outcome, gtid_set=state.executed_gtid_set, position=position)
 
 
@@ -312,8 +311,7 @@ def await_position(
         state = with_checkpoint(work, state, source, is_there) if exact else state
         if is_there(state):
             return state, ""
-        channel = state.channel_from(source)
-        problem = watch.why_stop(state, source, channel and channel.executed_position)
+        problem = watch.why_stop(state, source, state.applied_position(source))
         if problem:
             return state, problem
         next(rest)
@@ -331,19 +329,12 @@ def promotion_position_of(work: Work[ApplierCommand], state: Instance) -> Promot
     return None if own is None else PromotionPosition(channel.executed_position, own)
 
 
-def has_reached(replica: Instance, source: InstanceKey, place: BinlogPosition) -> bool:
-    channel = replica.channel_from(source)
-    stands = channel.executed_position if channel is not None else None
-    return stands is not None and not place.follows(stands)
-
-
 def is_exactly_at(work: AnyWork, replica: Instance, source: InstanceKey, place: BinlogPosition) -> bool:
     """Return whether a replica has received and applied its source's binary log exactly up to a position.
 
     Events after it that change no data are allowed; the source's log is checked for this.
     """
-    channel = replica.channel_from(source)
-    stands = channel.executed_position if channel is not None else None
+    stands = replica.applied_position(source)
     if stands is None or not has_applied_relay_log(replica, source) or place.follows(stands):
         return False
     if stands == place:

@@ -23,7 +23,6 @@ from services.recovery.execute.applier import (
     await_applied,
     await_file_position,
     await_position,
-    has_reached,
     is_exactly_at,
     promotion_position_of,
     target_of,
@@ -180,7 +179,7 @@ def _catch_up_by_position(work: Work[CatchUpCommand]) -> StepResult:
 
 
 def _is_there(replica: Instance, source: InstanceKey, place: BinlogPosition, *, blocked: bool) -> bool:
-    return has_reached(replica, source, place) and (not blocked or has_applied_relay_log(replica, source) is True)
+    return replica.has_applied(source, place) and (not blocked or has_applied_relay_log(replica, source) is True)
 
 
 def _source_position(work: AnyWork, source: InstanceKey, *, blocked: bool) -> tuple[BinlogPosition | None, str]:
@@ -246,4 +245,4 @@ def _reaches(work: AnyWork, replica: Session, source: Session, within: timedelta
     place = source.end_of_log()
     if place is None:
         return False
-    return any(has_reached(replica.read_server(Instance(replica.key)), source.key, place) for _ in polls(within))
+    return any(replica.read_server(Instance(replica.key)).has_applied(source.key, place) for _ in polls(within))

@@ -11,12 +11,12 @@ from typing import Final
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import ChangeSource, SetNetTimeout, StartReplica
 from services.recovery.core.model.servers.positions import get_executed, has_applied_relay_log, subtract
-from services.recovery.core.model.servers.replicate_from import UNKNOWN_HOST_ERROR, choose_source_endpoint
+from services.recovery.core.model.servers.replicate_from import choose_source_endpoint
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.advice.login import refused_login_remedy
 from services.shared.mysql.errors import MysqlError
-from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -57,7 +57,7 @@ def thread_errors(channel: ReplicationChannel | None) -> str:
 
 def rejoin_remedy(server: InstanceKey, channel: ReplicationChannel | None) -> str:
     """Return what may help a server whose rejoin has failed."""
-    if channel is not None and channel.io_errno in ACCOUNT_ERRORS:
+    if channel is not None and channel.has_account_error:
         return refused_login_remedy(channel)
     return f"if its data is the cause, {server} needs a rebuild"
 
@@ -70,9 +70,7 @@ def when_applied(
     for _ in polls(work.limits.freeze):
         work.guard.check_wait()
         state = work.read()
-        channel = state.channel_from(source)
-        applies = channel is not None and channel.is_applying
-        if has_applied_relay_log(state, source) or not applies or is_enough(state):
+        if has_applied_relay_log(state, source) or not state.applies_from(source) or is_enough(state):
             break
     return state
 
@@ -126,7 +124,7 @@ def change_to_address(work: AnyWork, state: Instance, source: InstanceKey) -> St
         None if nothing was changed: the channel has another problem, its relay log is needed, or no address would help.
     """
     channel = state.channel_from(source)
-    if channel is None or channel.io_errno != UNKNOWN_HOST_ERROR or not has_applied_relay_log(state, source):
+    if channel is None or not channel.cannot_resolve_source or not has_applied_relay_log(state, source):
         return None
     state = work.session.read_settings(state)
     channel, address = state.channel_from(source), choose_source_endpoint(state, source, work.session.servers())

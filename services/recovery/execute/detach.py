@@ -55,8 +55,7 @@ def _detach(work: AnyWork, source: InstanceKey) -> StepResult:
     stop, change = planned
     assert isinstance(change, ChangeSource)
     work.send_all((stop,), (change,))
-    channel = work.read().channel_from(source)
-    if channel is not None and channel.executed_position is not None and change.needs_position:
-        change = change.at(channel.executed_position)
+    if (position := work.read().applied_position(source)) is not None and change.needs_position:
+        change = change.at(position)
     work.send_all((change,))
     return replace(work.done(f"points at //{source} instead of {source}"), operations=amended)

@@ -40,10 +40,9 @@ from services.recovery.core.model.operations import (
     WaitForTransactions,
 )
 from services.recovery.core.model.servers.positions import has_applied_relay_log
-from services.recovery.core.model.servers.replicate_from import UNKNOWN_HOST_ERROR, describe_changed_settings
+from services.recovery.core.model.servers.replicate_from import describe_changed_settings
 from services.recovery.core.model.step import StepKind
 from services.recovery.execute.accounts import ReplicationAccount
-from services.recovery.execute.applier import has_reached
 from services.recovery.execute.channels import (
     change_to_address,
     do_commits_wait_for_login,
@@ -58,7 +57,13 @@ from services.recovery.execute.upstream import expect_password, upstream_passwor
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import BACKED_UP, AnyWork, StepFailed, Work, describe
 from services.shared.mysql.errors import MysqlError
-from services.shared.topology.channel import NO_PUBLIC_KEY, BinlogPosition, ChannelSettings, ReplicationChannel
+from services.shared.topology.channel import (
+    NO_PUBLIC_KEY,
+    UNKNOWN_HOST_ERROR,
+    BinlogPosition,
+    ChannelSettings,
+    ReplicationChannel,
+)
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -334,7 +339,7 @@ def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) ->
     position = _position(work, wait.position_of)
     if wait.exact:
         return lambda state: any(now.executed_position == position and now.is_applier_stopped for now in state.channels)
-    return lambda state: has_reached(state, channel.source, position)
+    return lambda state: state.has_applied(channel.source, position)
 
 
 def _change_receiver(work: AnyWork, channel: str, change: Operation) -> None:

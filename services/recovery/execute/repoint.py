@@ -34,7 +34,7 @@ from services.recovery.core.model.steps.repoint import (
     RepointCommand,
     UnfencedResult,
 )
-from services.recovery.execute.applier import MIN_LONG_BACKLOG, await_position, has_reached, is_exactly_at
+from services.recovery.execute.applier import MIN_LONG_BACKLOG, await_position, is_exactly_at
 from services.recovery.execute.channels import thread_errors, when_applied
 from services.recovery.execute.client_drain import close_sessions
 from services.recovery.execute.interpreter import Starter, await_replicating, interpret
@@ -324,7 +324,7 @@ def _repoint_from_promotion_position(
         )
     others = change.at(position.successor), start
     await_position(
-        work, lambda replica: not replica.may_receive_from(source) or has_reached(replica, source, position.failed)
+        work, lambda replica: not replica.may_receive_from(source) or replica.has_applied(source, position.failed)
     )
     work.send_all(sequences.stop_receiving(work.instance, source), (stop, *others))
     await_position(work, lambda replica: has_applied_relay_log(replica, source) is True)

@@ -34,7 +34,6 @@ from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.model.hooks import HookPoint, list_hooks_after, list_parallel_hooks
 from services.recovery.core.model.servers.positions import get_failover_source
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.core.rules.decision.decision import Wait
 from services.recovery.core.rules.decision.standbys import describe_standbys
@@ -514,7 +513,7 @@ class HealthMonitor:
             *readiness.find_rebuild_hook_problems(self._hook_failures.get(cluster_id, "")),
         )
         cached = None
-        if primary and len(members) > 1 and not is_group_member(primary) and state.ready and shared.blindness is None:
+        if primary and len(members) > 1 and not primary.is_group_member and state.ready and shared.blindness is None:
             cached = self._get_dry_run(cluster_id, primary, policy, topology)
         else:
             self._awaiting_dry_run.pop(cluster_id, None)

@@ -14,7 +14,6 @@ from services.recovery.health.group import report_not_ready
 from services.shared.advice.advice import Advice, RunSql, WaitUntil, by_hand
 from services.shared.mysql.account_hosts import LOCAL_HOSTS
 from services.shared.mysql.dialect import Dialect, literal
-from services.shared.topology.channel import ACCOUNT_ERRORS
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -80,7 +79,7 @@ def _advise_against_expiry(
     refused = [
         replica
         for replica in servers
-        if any(channel.source == primary.key and channel.io_errno in ACCOUNT_ERRORS for channel in replica.channels)
+        if any(channel.source == primary.key and channel.has_account_error for channel in replica.channels)
     ]
     if not (refused or primary.semi_sync.lacks_replicas):
         rotation = by_hand("change the password, as in docs/reference/procedures.md").when("it has to expire")

@@ -30,7 +30,6 @@ from services.recovery.core.procedures.candidates.worst_case import (
 )
 from services.recovery.core.procedures.engine.dry_run import plan
 from services.recovery.core.procedures.planning import choose_kind_if_dead
-from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.safety.other_groups import END_OTHER_GROUP, OtherGroup
 from services.recovery.core.procedures.safety.startup_options import is_ended_by_restart
 from services.recovery.core.rules.advice.durability import advise_relocation_for_semi_sync
@@ -213,7 +212,7 @@ def assess_failover_readiness(
     if policy.other_group:  # `report_other_group` has the cause of that mode.
         problems = [problem for problem in problems if problem.reason != BlockerKind.POLICY.value]
     accepted = _why_failover_is_off(primary, policy)
-    if primary is not None and is_group_member(primary):
+    if primary is not None and primary.is_group_member:
         proof = "its Galera cluster or replication group replaces a failed member by itself"
         problems = list(_find_group_problems(members))
     elif len(members) == 1:

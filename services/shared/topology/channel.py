@@ -32,6 +32,8 @@ NO_PUBLIC_KEY: Final = 2061
 """The source requires a password, but the channel has neither TLS nor a key to encrypt it."""
 TLS_REQUIRED: Final = 3159
 """The server has `require_secure_transport`, and the client has not used TLS."""
+UNKNOWN_HOST_ERROR: Final = 2005
+"""The error of an IO thread that cannot resolve the name of its source."""
 TOO_MANY_CONNECTIONS: Final = frozenset({1040, 1203, 1226})
 LOCK_ERRORS: Final = frozenset({1205, 1213})
 """A lock wait timeout and a deadlock. The transaction was rolled back, so it can be applied again."""
@@ -311,7 +313,7 @@ class ReplicationChannel(Value, frozen=True):
     @property
     def is_login_refused(self) -> bool:
         """Whether it keeps connecting to a source that refuses its account."""
-        return self.is_connecting and self.io_errno in ACCOUNT_ERRORS
+        return self.is_connecting and self.has_account_error
 
     @property
     def thread_words(self) -> tuple[str, str]:
@@ -335,6 +337,41 @@ class ReplicationChannel(Value, frozen=True):
     def replicating(self) -> bool:
         """Whether both threads are running, according to the server."""
         return self.io_state is ThreadState.ON and self.sql_state is ThreadState.ON
+
+    @property
+    def has_running_thread(self) -> bool:
+        """Whether one of its threads is known to run or to be connecting."""
+        return self.is_receiving or self.is_connecting or self.is_applying
+
+    @property
+    def is_receiver_stopped_cleanly(self) -> bool:
+        """Whether its IO thread is stopped without an error."""
+        return self.is_receiver_stopped and not self.io_errno
+
+    @property
+    def has_given_up_connecting(self) -> bool:
+        """Whether its IO thread, if stopped, has run out of connection attempts.
+
+        The error number is not enough: a thread that an operator stops between two attempts keeps its error too.
+        """
+        if self.io_errno not in NETWORK_ERRORS | TOO_MANY_CONNECTIONS:
+            return False
+        return self.used_up_attempts or (self.retry_period is not None and self.retry_period < SHORTEST_RETRY_PERIOD)
+
+    @property
+    def has_account_error(self) -> bool:
+        """Whether the source refused its last login for good. The error remains when the IO thread is stopped."""
+        return self.io_errno in ACCOUNT_ERRORS
+
+    @property
+    def cannot_resolve_source(self) -> bool:
+        """Whether its last connection attempt failed at the DNS lookup."""
+        return self.io_errno == UNKNOWN_HOST_ERROR
+
+    @property
+    def source_lacks_binlogs(self) -> bool:
+        """Whether the source has purged the binary logs that it needs, or does not know its position."""
+        return self.io_errno in BINLOG_UNAVAILABLE
 
     @property
     def has_stale_read_position(self) -> bool:

@@ -23,6 +23,7 @@ from services.shared.topology.server import (
     CommitWait,
     Flavor,
     GreyState,
+    GroupMemberRole,
     GroupMemberState,
     GroupState,
     MariadbGtidState,
@@ -348,6 +349,16 @@ class Instance(Value, frozen=True):
         return self.writable and self.is_top
 
     @property
+    def is_group_member(self) -> bool:
+        """Whether it belongs to a replication group, in whatever state."""
+        return self.group is not None and bool(self.group.name)
+
+    @property
+    def is_group_primary(self) -> bool:
+        """Whether its replication group has given it the role of a primary, in whatever state."""
+        return self.group is not None and self.group.role is GroupMemberRole.PRIMARY
+
+    @property
     def is_outside_group(self) -> bool:
         """Whether it belongs to a Galera cluster or a replication group, and runs without it."""
         return self.group is not None and self.group.state is GroupMemberState.OFFLINE
@@ -400,6 +411,16 @@ class Instance(Value, frozen=True):
         """Return whether it replicates from a source by file and offset, not by GTID."""
         channel = self.channel_from(source)
         return channel is not None and not channel.gtid_positioning
+
+    def applied_position(self, source: InstanceKey) -> BinlogPosition | None:
+        """Return how far it has applied the binary log of a source; None = not known."""
+        channel = self.channel_from(source)
+        return None if channel is None else channel.executed_position
+
+    def has_applied(self, source: InstanceKey, position: BinlogPosition) -> bool:
+        """Return whether it is known to have applied the binary log of a source up to a position."""
+        applied = self.applied_position(source)
+        return applied is not None and not position.follows(applied)
 
     def applies_from(self, source: InstanceKey) -> bool:
         """Return whether the applier of its channel from this source runs."""

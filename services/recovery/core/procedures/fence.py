@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core.model.cluster.situation import as_unreachable
-from services.recovery.core.model.operations import SetReadOnly, dialect_of
+from services.recovery.core.model.operations import SetReadOnly
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, make_step
 from services.recovery.core.model.steps.catalogue import as_command
 from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
@@ -37,7 +37,7 @@ def _try_read_only_alone(run: Run) -> Procedure[bool]:
     is_closed_primary = run.cluster.is_closed and is_primary
     record = run.cluster.record_at(server.key)
     has_always_been_writable = record is not None and record.role is Role.REPLICA and not record.was_seen_read_only
-    keeps_sessions = is_replica and (dialect_of(server).mariadb or has_always_been_writable)
+    keeps_sessions = is_replica and (server.traits.lacks_super_read_only or has_always_been_writable)
     if not (server.writable and (is_closed_primary or keeps_sessions)):
         return False
     return (yield from execute(make_step(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)]))).done

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from services.recovery.core.model.operations import ReleaseCommits, dialect_of
+from services.recovery.core.model.operations import ReleaseCommits
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
@@ -124,7 +124,7 @@ def _can_change_source(replica: Instance, primary: Instance) -> bool:
     channel = replica.channel_from(primary.key)
     if channel is None or channel.runs_until or not (channel.gtid_positioning and channel.replicating):
         return False
-    return not (dialect_of(replica).mariadb and replica.configured_delay)
+    return not (replica.traits.discards_relay_log and replica.configured_delay)
 
 
 def _count_spare_acknowledgers(run: Run) -> int | None:

@@ -19,7 +19,7 @@ from services.recovery.core.procedures.rebuild import plan_rebuild
 from services.recovery.core.procedures.reconcile import plan_reconcile
 from services.recovery.core.procedures.reconnect import plan_reconnect
 from services.recovery.core.procedures.rejoin import plan_rejoin
-from services.recovery.core.procedures.relocate import is_group_member, plan_group_member, plan_intermediate
+from services.recovery.core.procedures.relocate import plan_group_member, plan_intermediate
 from services.recovery.core.procedures.reopen import plan_writable
 from services.recovery.core.procedures.standby import plan_standby_move
 from services.recovery.core.procedures.stopped_replica import plan_stopped_replica
@@ -57,7 +57,7 @@ def plan_recovery(situation: Situation) -> Plan:
 
 def choose_kind_if_dead(situation: Situation) -> RecoveryKind:
     """Return the kind of recovery for the death of an instance, from its role in the topology."""
-    if is_group_member(situation.primary):
+    if situation.primary.is_group_member:
         return RecoveryKind.DEAD_GROUP_MEMBER
     if (partner := find_co_primary(situation)) is not None:
         # If the read-only partner of a working primary dies, only its other replicas need a new source.

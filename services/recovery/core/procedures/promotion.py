@@ -32,7 +32,6 @@ from services.recovery.core.model.operations import (
     StopReplica,
     Threads,
     build_undo,
-    dialect_of,
     find_started_threads,
 )
 from services.recovery.core.model.plan import LOST_BECAUSE, Loss, LossState, Plan, PlanRefusal
@@ -121,7 +120,7 @@ def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedur
 
 def _choose_read_only_operation(replica: Instance) -> SetReadOnly:
     """Return the mildest operation that stops writes on a replica. MariaDB's `read_only` exempts administrators."""
-    is_bypassed = replica.read_only and dialect_of(replica).mariadb
+    is_bypassed = replica.read_only and replica.traits.lacks_super_read_only
     return RefuseAllWrites(replicates=True) if is_bypassed else SetReadOnly(True)
 
 
@@ -655,7 +654,7 @@ def _build_repoint_command(run: Run, key: InstanceKey, promoted_primary: Instanc
     # On MariaDB, a re-point always deletes the relay log.
     kept_gtids = (
         get_executed(replica)
-        if dialect_of(replica).mariadb
+        if replica.traits.discards_relay_log
         else get_received(replica, run.recovery.get_old_source(key))
     )
     return RepointCommand(step, backlog=subtract_if_known(inherited_gtids, kept_gtids))

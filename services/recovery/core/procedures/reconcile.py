@@ -309,7 +309,7 @@ def _replica_semi_sync_step(replica: Instance, goal: SetSemiSync) -> Step:
     # On MySQL, all channels share one semi-sync state. So a second source without semi-sync breaks the first channel.
     curable_errors = _QUEUEING_FAILED if len(replica.channels) > 1 and not goal.replica else ()
     can_restart_io = replica.replicating or (
-        not dialect_of(replica).mariadb
+        not replica.traits.discards_relay_log
         and all(channel.is_receiving or channel.io_errno in curable_errors for channel in replica.channels)
     )
     if goal.replica:
@@ -331,7 +331,7 @@ def timers_step(replica: Instance, policy: Policy, *, always: bool = False) -> S
     Args:
         always: Change the channel even if its timers are short, in order to set its retry count.
     """
-    purpose, channel, mariadb = "shorten the replication timeouts", replica.channels[0], dialect_of(replica).mariadb
+    purpose, channel = "shorten the replication timeouts", replica.channels[0]
     wanted_timers = _FAST_TIMERS if policy.failure_timeout < MIN_LENIENT_TIMEOUT else _TIMERS
     current_timers = {
         "heartbeat_period": channel.heartbeat_period,
@@ -343,11 +343,13 @@ def timers_step(replica: Instance, policy: Policy, *, always: bool = False) -> S
         name: value for name, value in current_timers.items() if value and value <= getattr(wanted_timers, name)
     }
     is_done = not always and all(value is None or name in short_timers for name, value in current_timers.items())
-    has_backlog = mariadb and (channel.sql_delay or (channel.applier_backlog or timedelta()) > _TIMERS.heartbeat_period)
+    discards_relay_log = replica.traits.discards_relay_log
+    backlog = channel.applier_backlog or timedelta()
+    has_backlog = discards_relay_log and (channel.sql_delay or backlog > _TIMERS.heartbeat_period)
     if is_done or has_backlog or len(replica.channels) > 1 or not channel.replicating or channel.runs_until:
         return _configure_step(replica, purpose)
-    start = StartReplica(Threads.BOTH if mariadb else Threads.IO)
-    stops = (StopReplica(Threads.IO), *([StopReplica()] if mariadb else []))
+    start = StartReplica(Threads.BOTH if discards_relay_log else Threads.IO)
+    stops = (StopReplica(Threads.IO), *([StopReplica()] if discards_relay_log else []))
     return _configure_step(
         replica, purpose, *stops, altered(wanted_timers, channel=channel.name, **short_timers), start, undo=(start,)
     )

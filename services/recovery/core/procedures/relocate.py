@@ -47,7 +47,7 @@ from services.recovery.core.procedures.repoint import can_match_commit_times, wh
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
 from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import GroupMemberRole, GroupMemberState
+from services.shared.topology.server import GroupMemberState
 
 _MAX_ATTEMPTS: Final = {StepState.FAILED: 2, StepState.UNKNOWN: 4}
 """After this many re-points with the same result, a replica is lost. UNKNOWN gets more attempts, because it may only
@@ -373,11 +373,6 @@ def _choose_sibling(siblings: Sequence[Instance], failed: Instance) -> Instance 
     return ordered_siblings[0] if ordered_siblings else None
 
 
-def is_group_member(instance: Instance) -> bool:
-    """Return whether an instance belonged to a replication group when last read, in whatever state."""
-    return instance.group is not None and bool(instance.group.name)
-
-
 def plan_group_member(situation: Situation) -> Plan:
     """Plan new sources for the replicas of a dead group member, as if it were dead now."""
     failed = situation.subject
@@ -401,7 +396,7 @@ def plan_group_member(situation: Situation) -> Plan:
 
 
 def _why_no_member_fits(situation: Situation, members: list[Instance], moves: Moves) -> str:
-    if not is_group_member(situation.subject):
+    if not situation.subject.is_group_member:
         return f"{situation.failed} is not known to be a member of a replication group"
     if not members:
         return f"no other member of the group of {situation.failed} is known"
@@ -419,15 +414,11 @@ def _list_other_members(situation: Situation) -> list[Instance]:
         for instance in situation.snapshot.instances.values()
         if instance.key != situation.failed and instance.group is not None and instance.group.name == group.name
     ]
-    return sorted(others, key=lambda member: (_is_group_primary(member), member.key))
-
-
-def _is_group_primary(member: Instance) -> bool:
-    return member.group is not None and member.group.role is GroupMemberRole.PRIMARY
+    return sorted(others, key=lambda member: (member.is_group_primary, member.key))
 
 
 def _assess_group_member(member: Instance) -> PromotionCandidate:
-    role = "the primary" if _is_group_primary(member) else "a secondary"
+    role = "the primary" if member.is_group_primary else "a secondary"
     return PromotionCandidate.of(member.key, _why_member_is_unfit(member), f"{role} of the group")
 
 

@@ -141,7 +141,7 @@ def list_password_checks(server: Instance, upstreams: Sequence[Upstream]) -> lis
     for upstream in upstreams:
         if upstream.state is UpstreamState.ACCEPTED:
             channel = channel_of(server, upstream)
-            channel_with_password = None if channel is None or channel.io_errno in ACCOUNT_ERRORS else channel.name
+            channel_with_password = None if channel is None or channel.has_account_error else channel.name
             checks.append(
                 ExpectPassword(upstream.password_name, channel_with_password, _get_login_to_try(upstream, channel))
             )
@@ -165,7 +165,7 @@ def renew_password_operations(
         return ()
     if _get_account(channel) != _get_account(upstream.channel) or channel.io_errno not in {0, *ACCOUNT_ERRORS}:
         return ()
-    keep_relay_log = () if dialect_of(server).mariadb else (StartReplica(Threads.SQL, channel.name),)
+    keep_relay_log = () if server.traits.discards_relay_log else (StartReplica(Threads.SQL, channel.name),)
     return (
         ExpectPassword(upstream.password_name, login=_get_login_to_try(upstream, channel)),
         StopReplica(channel=channel.name),

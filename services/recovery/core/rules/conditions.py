@@ -33,7 +33,6 @@ from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unkn
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
 from services.shared.registry.policy import Mode
 from services.shared.replication.readiness import applier_failure
-from services.shared.topology.channel import BINLOG_UNAVAILABLE
 from services.shared.topology.drift import handling_of
 from services.shared.topology.process import ProcessMatch, match_process, started_after
 from services.shared.topology.role import REPLACED, Role
@@ -285,7 +284,7 @@ def has_intermediate_source(member: Member, inputs: DecisionInput) -> bool:
 def source_lacks_binlogs(member: Member, _: DecisionInput) -> bool:
     """The member's source does not know the requested position, or has purged the binary logs (such as error 1236)."""
     assert member.reading is not None
-    return any(channel.io_errno in BINLOG_UNAVAILABLE for channel in member.reading.channels)
+    return any(channel.source_lacks_binlogs for channel in member.reading.channels)
 
 
 def _get_source_role(member: Member, inputs: DecisionInput) -> Role | None:
@@ -315,7 +314,7 @@ def cannot_apply(member: Member, inputs: DecisionInput) -> bool:
     failed_kind = member.record.failed_kind
     channels = member.reading.channels if member.reading is not None and failed_kind and failed_kind.attaches else ()
     return any(
-        channel.source == inputs.primary.key and (applier_failure([channel]) or channel.io_errno in BINLOG_UNAVAILABLE)
+        channel.source == inputs.primary.key and (applier_failure([channel]) or channel.source_lacks_binlogs)
         for channel in channels
     )
 

@@ -23,11 +23,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.rules.advice.problem import Problem
-from services.recovery.health.accounts import (
-    ReplicationUser,
-    find_account_problems,
-    find_rejoin_problems,
-)
+from services.recovery.health.accounts import ReplicationUser, find_account_problems, find_rejoin_problems
 from services.recovery.health.budget import Budget
 from services.recovery.health.group import GroupView, report_disk_nearly_full, why_blind
 from services.recovery.health.monitor import HealthMonitor
@@ -325,6 +321,15 @@ def test_replicas_need_their_account_on_each_candidate(
     servers = [primary(), replica("a", settings=settings), replica("b", settings=settings, log_bin=False)]
     problems = find_account_problems(servers, {P: on_primary, key("a"): on_candidate, key("b"): []})
     assert [problem.reason for problem in problems] == reasons
+
+
+@pytest.mark.parametrize(
+    ("version", "option"), [("5.7.44", "MASTER_SSL"), ("8.0.22", "MASTER_SSL"), ("8.0.23", "SOURCE_SSL")]
+)
+def test_advice_to_use_tls_names_an_option_that_the_replica_knows(version: str, option: str) -> None:
+    servers = [primary(), replace(replica("a", settings=ChannelSettings(user="repl")), version=version)]
+    (problem,) = find_account_problems(servers, {P: [REPL._replace(requires_tls=True)], key("a"): [REPL]})
+    assert f"set {option} = 1" in str(problem)
 
 
 DAY_S = 86_400

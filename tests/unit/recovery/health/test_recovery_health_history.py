@@ -42,6 +42,12 @@ def test_each_replica_has_its_lag_beyond_its_delay_until_it_leaves() -> None:
     assert list(history.replica_lags_s) == [db3.key]
 
 
+def test_lag_query_takes_precedence_over_the_lag_that_a_server_reports() -> None:
+    history, db2 = ClusterHistory(), replica("db2", 0, delay_s=60)
+    history.record(NOON, [replace(db2, channels=(replace(db2.channels[0], query_lag=300 * SECOND),))], None)
+    assert list(history.highest_lag_s.samples()) == [(NOON, 240)]
+
+
 def test_write_rate_is_unknown_after_a_long_gap_or_a_restore() -> None:
     history = ClusterHistory()
     for after_s, count in ((0, 100), (50, 600), (70, 650), (110, 720), (600, 900), (660, 10), (720, 10)):

@@ -12,13 +12,7 @@ from typing import Final
 from services.recovery.core.model.cluster.classify import find_new_setback
 from services.recovery.core.model.operations import NO_THREADS, Threads
 from services.recovery.core.model.servers.record import MemberRecord, StopCause
-from services.shared.topology.channel import (
-    NETWORK_ERRORS,
-    NO_CONFLICT_ERRORS,
-    SHORTEST_RETRY_PERIOD,
-    TOO_MANY_CONNECTIONS,
-    ReplicationChannel,
-)
+from services.shared.topology.channel import NETWORK_ERRORS, NO_CONFLICT_ERRORS, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import Role
@@ -70,7 +64,7 @@ def classify_stop(record: MemberRecord, replica: Instance) -> StopCause | None:
         # A file position can be older than the data after a crash, and an operator may be at work on a restored server.
         is_intact = channel.gtid_positioning and find_new_setback(record, replica) is None
         return StopCause.RESTART if is_restart and is_intact else StopCause.PERMANENT
-    io_thread_may_run = not channel.is_receiver_stopped or _has_used_up_attempts(channel)
+    io_thread_may_run = not channel.is_receiver_stopped or channel.has_given_up_connecting
     sql_thread_may_run = not channel.is_applier_stopped or channel.has_given_up_lock
     return StopCause.TRANSIENT_ERROR if io_thread_may_run and sql_thread_may_run else StopCause.PERMANENT
 
@@ -110,7 +104,7 @@ def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationCh
         return True
     is_recorded, is_replica = record.stop_cause in _BY_HAND, record.role is Role.REPLICA
     if not channel.is_applier_stopped:
-        return bool(channel.sql_delay) and _is_io_thread_stopped(channel) and (is_replica or is_recorded)
+        return bool(channel.sql_delay) and channel.is_receiver_stopped_cleanly and (is_replica or is_recorded)
     # The SQL thread is stopped. A recorded stop by hand remains one; otherwise an error explains the stop.
     if is_recorded or channel.applier_errors:
         return is_recorded
@@ -125,11 +119,11 @@ def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationCh
 def find_threads_stopped_by_operator(record: MemberRecord, replica: Instance, channel: ReplicationChannel) -> Threads:
     """Return the threads of a channel that count as stopped by an operator, so that procedures leave them stopped."""
     if not is_held_back(record, replica, channel):
-        is_only_io_stopped = channel.is_applying and _is_io_thread_stopped(channel)
+        is_only_io_stopped = channel.is_applying and channel.is_receiver_stopped_cleanly
         return Threads.IO if is_only_io_stopped and record.role is Role.REPLICA else NO_THREADS
     sql_thread = Threads.SQL if channel.runs_until or channel.is_applier_stopped else NO_THREADS
     # A long outage of the source ends the IO thread. That must not make a backup look like an operator's stop.
-    has_given_up = record.stop_cause is StopCause.BACKUP and _has_used_up_attempts(channel)
+    has_given_up = record.stop_cause is StopCause.BACKUP and channel.has_given_up_connecting
     return sql_thread | (Threads.IO if channel.is_receiver_stopped and not has_given_up else NO_THREADS)
 
 
@@ -152,10 +146,6 @@ def has_stop_order(record: MemberRecord, replica: Instance) -> bool:
     )
 
 
-def _is_io_thread_stopped(channel: ReplicationChannel) -> bool:
-    return channel.is_receiver_stopped and not channel.io_errno
-
-
 def is_slow_to_reconnect(replica: Instance, source: Instance) -> bool:
     """Return whether a replica's source has restarted, but the IO thread may wait long before it reconnects.
 
@@ -174,14 +164,3 @@ def is_slow_to_reconnect(replica: Instance, source: Instance) -> bool:
     retry_interval = channel.settings.connect_retry if channel.settings is not None else None
     is_long = retry_interval is not None and retry_interval - source.uptime > SLOWEST_RETRY
     return channel.io_errno in NETWORK_ERRORS and has_missed_start and is_long
-
-
-def _has_used_up_attempts(channel: ReplicationChannel) -> bool:
-    """Return whether an IO thread has stopped because it ran out of connection attempts.
-
-    The error number is not enough: a thread that an operator stops between two attempts keeps its error too.
-    """
-    if channel.io_errno not in NETWORK_ERRORS | TOO_MANY_CONNECTIONS:
-        return False
-    gives_up_soon = channel.retry_period is not None and channel.retry_period < SHORTEST_RETRY_PERIOD
-    return channel.used_up_attempts or gives_up_soon

@@ -29,9 +29,6 @@ from services.shared.topology.sources import ancestry_of
 FORMAT_ORDER: Final = {"STATEMENT": 0, "MIXED": 1, "ROW": 2}
 """The order of binary log formats. A replica with a binary log cannot replicate from a source with a later format."""
 
-UNKNOWN_HOST_ERROR: Final = 2005
-"""The error of an IO thread that cannot resolve the name of its source."""
-
 
 def rank_binlog_format(instance: Instance) -> int:
     """Return the place of a server's binary log format in `FORMAT_ORDER`. An unknown format comes last."""
@@ -178,7 +175,7 @@ def choose_source_endpoint(
     channels = [channel for model_server in model_servers for channel in model_server.channels if channel.names_source]
     if any(_verifies_host_name(channel, replica) for channel in channels):
         return source
-    if any(channel.source == source and channel.io_errno == UNKNOWN_HOST_ERROR for channel in channels):
+    if any(channel.source == source and channel.cannot_resolve_source for channel in channels):
         return server.address
     if channels:
         uses_names = not all(is_address(channel.endpoint.host) for channel in channels)
@@ -195,7 +192,7 @@ def needs_address(replica: Instance, source: Instance, snapshot: TopologySnapsho
     if len(replica.channels) != 1 or not source.semi_sync.blocks_commits:
         return False
     (channel,) = replica.channels
-    if not channel.is_connecting or channel.io_errno != UNKNOWN_HOST_ERROR or channel.runs_until:
+    if not channel.is_connecting or not channel.cannot_resolve_source or channel.runs_until:
         return False
     has_applied_all = channel.is_applying and has_applied_relay_log(replica, source.key)
     has_address = is_address(choose_source_endpoint(replica, source.key, snapshot).host)

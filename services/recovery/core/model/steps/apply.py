@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core.model.operations import Operations, SetDelay, StartReplica, StopReplica, Threads, dialect_of
+from services.recovery.core.model.operations import Operations, SetDelay, StartReplica, StopReplica, Threads
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.model.steps.applier import ApplierCommand
 from services.recovery.core.model.steps.command import DryRun, StepResult
@@ -50,6 +50,6 @@ def _start_applier_operations(instance: Instance) -> Operations:
     """
     delay_resets = [SetDelay(channel.name, timedelta()) for channel in instance.channels if channel.sql_delay]
     start = StartReplica(Threads.SQL)
-    if not delay_resets or dialect_of(instance).mariadb:
+    if not delay_resets or instance.traits.discards_relay_log:
         return (start,)
     return StopReplica(Threads.SQL), StartReplica(Threads.IO), *delay_resets, StopReplica(Threads.IO), start

@@ -16,7 +16,6 @@ from services.recovery.core.model.operations import (
     WaitForClients,
     WaitForLongWrites,
     build_undo,
-    dialect_of,
 )
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
@@ -95,7 +94,7 @@ def block_step(primary: Instance, client_drain_timeout: timedelta = timedelta())
     # The undo restores a writable primary, even if an earlier attempt has already made it read-only.
     undo = build_undo(fence, SetReadOnly(False).apply(primary))
     drain = (WaitForClients(timeout=client_drain_timeout),) if client_drain_timeout else ()
-    if dialect_of(primary).mariadb:
+    if primary.traits.lacks_super_read_only:
         return make_step(
             primary, StepKind.BLOCK, (*drain, SetReadLock(True), fence[0]), undo=(SetReadLock(False), *undo)
         )

@@ -25,7 +25,6 @@ from services.recovery.core.model.operations import (
     SetOfflineMode,
     SetReadOnly,
     SetSemiSync,
-    dialect_of,
 )
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
@@ -162,7 +161,7 @@ def fence_operations(instance: Instance, *, commits_wait: bool = False) -> Opera
     MariaDB needs the global read lock to stop privileged accounts, and that lock also blocks the applier. So a replica
     gets the lock only after a client has overridden `tx_read_only`.
     """
-    if dialect_of(instance).mariadb:
+    if instance.traits.lacks_super_read_only:
         refusal = RefuseAllWrites(administrators=instance.super_read_only), KillSessions()
         is_applying = any(channel.is_applying for channel in instance.channels)
         needs_lock = not instance.super_read_only and (instance.overrides_fence or not is_applying)
@@ -180,7 +179,7 @@ def fence_operations(instance: Instance, *, commits_wait: bool = False) -> Opera
 
 def _stalled_lock_out_operations(instance: Instance) -> Operations:
     """Return the part of a fence that works while commits wait for the disk. `read_only` would hang behind them."""
-    if dialect_of(instance).mariadb:
+    if instance.traits.lacks_super_read_only:
         # Not `RefuseAllWrites`, which needs a temporary file.
         return RefuseWriteTransactions(), KillSessions(), refuse_writes(instance)
     return SetOfflineMode(True), RefuseWriteTransactions(), KillSessions()

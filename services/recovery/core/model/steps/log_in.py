@@ -21,7 +21,6 @@ from services.recovery.core.model.operations import (
     WaitForSource,
     WaitForTransactions,
     build_undo,
-    dialect_of,
 )
 from services.recovery.core.model.sequences import get_channel_name
 from services.recovery.core.model.step import Step, StepKind, make_step
@@ -92,7 +91,7 @@ def _connect_operations(
     name, change = get_channel_name(replica, channel), ChangeSource.of(channel, target)
     leave = StopReplica(Threads.IO, name), WaitForSource(target, channel=channel.name, timeout=_WAIT_TIMEOUT), *settings
     login = WaitForLogin(target, channel=channel.name, timeout=_WAIT_TIMEOUT)
-    if not dialect_of(replica).mariadb:
+    if not replica.traits.discards_relay_log:
         return *leave, change.for_io_thread_only(), StartReplica(Threads.IO, name), login
     # MariaDB must stop the applier too, which fails while the applier waits for a lock.
     await_applier = WaitForTransactions(primary, channel=channel.name, timeout=timedelta(seconds=1))

@@ -15,7 +15,6 @@ from services.recovery.core.model.operations import (
     SetSemiSync,
     StartReplica,
     Threads,
-    dialect_of,
     start_without_threads,
 )
 from services.recovery.core.model.recovery import Recovery
@@ -119,7 +118,7 @@ def leave_unstarted_step(primary: Instance, target: Instance, *, by_position: bo
     Without GTID, the step sets the start position. On MariaDB, it releases the read lock that has blocked the writes.
     """
     step = set_start_position_step(primary, target) if by_position else make_step(primary, StepKind.REPOINT)
-    if dialect_of(primary).mariadb:
+    if primary.traits.lacks_super_read_only:
         return replace(step, operations=(*step.operations, SetReadLock(False)))
     return step if by_position else None
 

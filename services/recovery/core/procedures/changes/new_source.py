@@ -29,7 +29,6 @@ from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.candidates.choice import choose_source
 from services.recovery.core.procedures.candidates.outcome import predict_outcome
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.procedures.changes.replication import was_running
 from services.recovery.core.procedures.repoint import (
     can_match_commit_times,
     change_source_step,
@@ -294,7 +293,7 @@ def _list_notes(context: ChangeContext, replicas: Sequence[Instance]) -> list[st
     for replica in replicas:
         if any(context.cluster.get_threads_stopped_by_hand(replica, channel) for channel in replica.channels):
             notes.append(f"replication of {replica.key} stays stopped, as an operator has left it")
-        elif not any(map(was_running, replica.channels)):
+        elif not any(channel.has_running_thread for channel in replica.channels):
             notes.append(f"replication of {replica.key} is stopped, and will be started")
     return notes
 

@@ -18,7 +18,6 @@ from services.recovery.core.model.operations import (
     Threads,
     WaitForApplier,
     WaitForReplication,
-    dialect_of,
 )
 from services.recovery.core.model.sequences import get_channel_name
 from services.recovery.core.model.servers.record import StopCause
@@ -35,7 +34,7 @@ from services.recovery.core.procedures.repoint import (
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.procedures.upstream import renew_password_operations
 from services.shared.mysql.change_source import LATER
-from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import DETACHED
 from services.shared.topology.role import Role
@@ -46,7 +45,7 @@ def plan_start(context: ChangeContext) -> ChangePlan:
     channel = _require_attached_channel(context, replica)
     if channel.replicating:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"both replication threads of {replica.key} are already running")
-    if channel in replica.upstreams and channel.io_errno in ACCOUNT_ERRORS:
+    if channel in replica.upstreams and channel.has_account_error:
         return plan_restart(context)
     start = _start_channel_step(context, replica, channel)
     if channel.is_connecting and not why_not_reconnect(replica, channel.source):
@@ -167,7 +166,7 @@ def plan_skip(context: ChangeContext) -> ChangePlan:
     channel = context.get_channel(replica)
     if not channel.has_applier_failed:
         raise Refused(ChangeRefusal.NOT_FAILED, f"the applier of {replica.key} did not stop with an error")
-    if channel.gtid_positioning and not dialect_of(replica).mariadb:
+    if channel.gtid_positioning and not replica.traits.has_gtid_positions:
         gtid = context.details.failed_transaction
         if not gtid or gtid.upper().startswith("ANONYMOUS"):
             raise Refused(
@@ -205,14 +204,14 @@ def plan_delay(context: ChangeContext) -> ChangePlan:
     if channel.sql_delay == delay:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"the delay of {replica.key} is already {delay.total_seconds():g} s")
     check_channel_settings(replica, channel)
-    is_mariadb = dialect_of(replica).mariadb
-    if not is_mariadb and channel.is_receiver_stopped:
+    discards_relay_log = replica.traits.discards_relay_log
+    if not discards_relay_log and channel.is_receiver_stopped:
         raise Refused(
             ChangeRefusal.NOT_A_REPLICA,
             f"the IO thread of {replica.key} is stopped: its relay logs would be deleted; start replication first",
         )
-    stop = StopReplica(Threads.BOTH if is_mariadb else Threads.SQL, get_channel_name(replica, channel))
-    change = SetDelay(channel.name, delay, receiving=not is_mariadb, heartbeat_period=channel.heartbeat_period)
+    stop = StopReplica(Threads.BOTH if discards_relay_log else Threads.SQL, get_channel_name(replica, channel))
+    change = SetDelay(channel.name, delay, receiving=not discards_relay_log, heartbeat_period=channel.heartbeat_period)
     wait = (
         (WaitForReplication(channel.source, channel=channel.name),)
         if channel.replicating and not channel.runs_until
@@ -254,7 +253,9 @@ def plan_disable_gtid(context: ChangeContext) -> ChangePlan:
 def _get_threads_to_keep_stopped(context: ChangeContext, channel: ReplicationChannel) -> Threads:
     """Return the threads that an operator has stopped, or both threads if the channel is not running at all."""
     return (
-        context.cluster.get_threads_stopped_by_hand(context.instance, channel) if was_running(channel) else Threads.BOTH
+        context.cluster.get_threads_stopped_by_hand(context.instance, channel)
+        if channel.has_running_thread
+        else Threads.BOTH
     )
 
 
@@ -315,8 +316,3 @@ def _replica_side_step(context: ChangeContext, instance: Instance, enabled: bool
     purpose = "acknowledge received transactions" if enabled else "stop acknowledging"
     operations, undo = (sequences.set_acknowledging(instance, value) for value in (enabled, not enabled))
     return replace(change_step(instance, purpose, *operations), undo=undo)
-
-
-def was_running(channel: ReplicationChannel) -> bool:
-    """Return whether a channel was replicating: one of its threads is running or connecting."""
-    return channel.is_receiving or channel.is_applying or channel.is_connecting

@@ -55,7 +55,7 @@ from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, value_text
-from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -433,9 +433,7 @@ def _return_to_service(context: JobContext, entry: DrainedServer, owner: str, *,
 def _restore_replication(context: JobContext, server: Instance, owner: str) -> Move | None:
     """Return the next move until a server that responds is a replica that has caught up."""
     role, key = context.role_of(server), server.key
-    broken_channels = (
-        channel for channel in server.channels if channel.sql_errno or channel.io_errno in BINLOG_UNAVAILABLE
-    )
+    broken_channels = (channel for channel in server.channels if channel.sql_errno or channel.source_lacks_binlogs)
     if (channel := next(broken_channels, None)) is not None and role is Role.REPLICA:
         error = channel.sql_error or channel.io_error
         raise WorkRefused(f"{key} stays drained, because it cannot replicate: {error}")

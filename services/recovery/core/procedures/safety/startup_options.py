@@ -50,7 +50,9 @@ def build_required_options(situation: Situation, server: Instance) -> dict[str, 
     # A replica that logs statements cannot follow a source that has restarted with ROW, so an operator must plan that.
     if not any(member.has_binary_log and member.binlog_format == "STATEMENT" for member in situation.servers):
         options["binlog_format"] = "ROW"
-    if dialect_of(server).mariadb and not situation.cluster.upstreams:  # An import may use the cluster's GTID domain.
+    if (
+        server.traits.has_gtid_positions and not situation.cluster.upstreams
+    ):  # An import may use the cluster's GTID domain.
         options["gtid_strict_mode"] = "ON"
     return options | build_options_for_every_role(situation, server)
 

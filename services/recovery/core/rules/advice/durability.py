@@ -20,7 +20,6 @@ from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
 from services.shared.advice.login import refused_login_remedy
 from services.shared.mysql.extra_transactions import never_sent
 from services.shared.registry.policy import Durability, Mode
-from services.shared.topology.channel import ACCOUNT_ERRORS
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
@@ -60,7 +59,7 @@ def _advise_refused_replica(primary: Instance, inputs: DecisionInput) -> Advice:
     """Advise on the first replica whose login the primary refuses. A server that is started may be refused too."""
     for replica in inputs.cluster.snapshot.direct_replicas(primary.key):
         channel = replica.channel_from(primary.key)
-        if replica.responds and channel is not None and channel.io_errno in ACCOUNT_ERRORS:
+        if replica.responds and channel is not None and channel.has_account_error:
             remedy = f"repair the login of {replica.key} (error {channel.io_errno}): {refused_login_remedy(channel)}"
             remedy += (
                 "; a logged change of the account would wait like every commit, so make it with `sql_log_bin = 0`,"

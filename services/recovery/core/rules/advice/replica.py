@@ -22,13 +22,7 @@ from services.shared.advice.replication import (
 )
 from services.shared.mysql.extra_transactions import Same, compare, why_cannot_catch_up
 from services.shared.replication.upstreams import is_stopped_by_hand
-from services.shared.topology.channel import (
-    ACCOUNT_ERRORS,
-    BINLOG_UNAVAILABLE,
-    NO_CONFLICT_ERRORS,
-    UNREADABLE_RELAY_LOG,
-    ReplicationChannel,
-)
+from services.shared.topology.channel import NO_CONFLICT_ERRORS, UNREADABLE_RELAY_LOG, ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -73,7 +67,7 @@ def advise_stopped_channel(problem: Problem, replica: Instance, inputs: Decision
     if source is not None and _is_useless_source(source, replica, channel, inputs):
         return rejoin.advise_rejoin_or_rebuild(inputs, replica.key)
 
-    if channel.io_errno in ACCOUNT_ERRORS and problem.manual:
+    if channel.has_account_error and problem.manual:
         return problem.manual.then(
             advised.restart_replication(replica.key, dry_runs.get_channel_argument(channel.name, replica))
         )
@@ -84,7 +78,7 @@ def advise_stopped_channel(problem: Problem, replica: Instance, inputs: Decision
         return problem.manual.then(*start.steps)
     if problem.kind is not FindingKind.REPLICA_BROKEN:
         return start or (NO_ADVICE if channel.has_stopped_thread else _RESTARTED)
-    if channel.io_errno in BINLOG_UNAVAILABLE and (duplicate := _find_duplicate_replica(replica, channel, inputs)):
+    if channel.source_lacks_binlogs and (duplicate := _find_duplicate_replica(replica, channel, inputs)):
         # A source disconnects a replica when another one with its identity connects, so a start alone would swap them.
         separate = f"stop replication on {duplicate}, or give it another server_id and UUID than {replica.key}"
         return by_hand(separate).then(*start.steps)
@@ -158,7 +152,7 @@ def _is_useless_source(source: Instance, replica: Instance, channel: Replication
         return True
     if not source.responds or not channel.gtid_positioning:
         return False
-    was_refused = channel.io_errno in BINLOG_UNAVAILABLE
+    was_refused = channel.source_lacks_binlogs
     lacks_last_gtid = replica.traits.refuses_replica_ahead and not isinstance(compare(replica, source), Same)
     is_ahead = was_refused and (lacks_last_gtid or why_only_copy(replica, source.key, [source]))
     return bool(is_ahead or why_cannot_catch_up(replica, source))
@@ -172,7 +166,7 @@ def _advise_skip_or_rebuild(channel: ReplicationChannel, replica: Instance, inpu
         return rejoin.advise_rebuild(inputs, replica.key).when("its rows differ")
     if channel.applier_errors - NO_CONFLICT_ERRORS:
         return Advice.of(advised.skip_transaction(replica.key, dry_runs.get_channel_argument(channel.name, replica)))
-    if channel.io_errno in BINLOG_UNAVAILABLE:
+    if channel.source_lacks_binlogs:
         return rejoin.advise_rebuild(inputs, replica.key).when("its source no longer has the binary logs that it needs")
     return NO_ADVICE
 

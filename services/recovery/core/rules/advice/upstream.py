@@ -9,18 +9,9 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.advice import dry_runs
 from services.recovery.core.rules.advice.problem import Problem, find_reported_channel, is_primary
 from services.recovery.core.rules.decision.decision import DecisionInput
-from services.shared.advice.advice import (
-    NO_ADVICE,
-    Advice,
-    ByHand,
-    WaitUntil,
-)
+from services.shared.advice.advice import NO_ADVICE, Advice, ByHand, WaitUntil
 from services.shared.replication.upstreams import channel_of, described, why_immovable
-from services.shared.topology.channel import (
-    BINLOG_UNAVAILABLE,
-    ReplicationChannel,
-    UpstreamState,
-)
+from services.shared.topology.channel import ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
 
 _CONTINUES: Final = "moves that channel to the primary"
@@ -51,7 +42,7 @@ def advise_stopped_upstream(problem: Problem, primary: Instance, inputs: Decisio
     remove = Advice.of(advised.remove_upstream(name, problem.channel))
     if channel is None:
         return _advise_waiting_for_move(primary, inputs, "primacy has created that channel") | remove
-    if channel.io_errno in BINLOG_UNAVAILABLE:
+    if channel.source_lacks_binlogs:
         return problem.manual.then(advised.accept_upstream(name, problem.channel)) | remove
     if channel.replicating:
         return problem.manual

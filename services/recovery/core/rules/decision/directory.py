@@ -18,7 +18,7 @@ from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance, endpoint_in, in_one_galera_cluster
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
-from services.shared.topology.server import GroupMemberRole, GroupMemberState
+from services.shared.topology.server import GroupMemberState
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 _SILENT_INTERMEDIATE: Final = (
@@ -57,11 +57,9 @@ def find_importing_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instan
 
 def _is_followed(snapshot: TopologySnapshot, primary: Instance) -> bool:
     """Return whether a server is the online primary of a replication group, or has a replica that replicates."""
-    group = primary.group
-    if group is not None and group.role is GroupMemberRole.PRIMARY and group.state is GroupMemberState.ONLINE:
+    if primary.is_group_primary and primary.group and primary.group.state is GroupMemberState.ONLINE:
         return True
-    replicas = snapshot.direct_replicas(primary.key)
-    return any(replica.is_replicating for replica in replicas)
+    return any(replica.is_replicating for replica in snapshot.direct_replicas(primary.key))
 
 
 def keeps_primary(finding: Finding, snapshot: TopologySnapshot, record: ClusterRecord | None) -> bool:

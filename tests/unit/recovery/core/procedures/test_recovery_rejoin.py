@@ -174,6 +174,11 @@ def test_forked_replica_is_no_donor() -> None:
     assert steps(clone(former(103), present(), forked))[0] == "inventory n"
 
 
+@pytest.mark.parametrize("setting", ["log_bin", "log_replica_updates"])
+def test_replica_that_does_not_log_what_it_replicates_is_no_donor(setting: str) -> None:
+    assert clone(former(103), present(), replace(sibling(), **{setting: False})).steps[0].instance == N
+
+
 def test_copy_is_taken_of_a_replica_near_by_before_the_primary() -> None:
     far, near = sibling("a", data_center="west"), sibling("r")
     made = clone(former(103), present(), far, near)
