@@ -42,9 +42,9 @@ from services.recovery.integrations.publish.ports import StoreAccount
 from services.recovery.integrations.publish.stores import (
     StoreAccess,
 )
+from services.recovery.jobs.verify.comparer import MysqlComparer
 from services.recovery.ports import Executor
 from services.recovery.settings import RecoverySettings
-from services.recovery.verify.comparer import MysqlComparer
 from services.shared.mysql.connect import ConnectionSettings, KeyPins
 from services.shared.mysql.tcp import ADDRESSES
 from services.shared.runtime.config.configuration import drop_in_files, read_settings

@@ -52,20 +52,15 @@ from services.recovery.clients.nodes import Gateway, GroupWatch, Haproxies, Logi
 from services.recovery.clients.routers import RouterChecks
 from services.recovery.clients.server_keys import ServerKeys
 from services.recovery.controller.audit import StopNotes, log_stop
-from services.recovery.controller.binary_logs import BinaryLogs
 from services.recovery.controller.declarations import Declarations
-from services.recovery.controller.drills import Drills
-from services.recovery.controller.errant import ErrantTransactions
 from services.recovery.controller.healing import lift_blocks
 from services.recovery.controller.known_agents import store_agents
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.controller.planned_work import PlannedWorkRequests
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.rebuild_hook import RebuildHookChecks
 from services.recovery.controller.rewinds import Rewinds
 from services.recovery.controller.state import NodeState
-from services.recovery.controller.verifications import Verifier
 from services.recovery.core.model.hooks import Hooks
 from services.recovery.core.model.step import StepKind
 from services.recovery.health.monitor import HealthMonitor
@@ -94,6 +89,11 @@ from services.recovery.integrations.publish.stores import (
 )
 from services.recovery.integrations.publish.withdrawal import Withdrawals
 from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
+from services.recovery.jobs.drills import Drills
+from services.recovery.jobs.errant import ErrantTransactions
+from services.recovery.jobs.planned_work import PlannedWorkRequests
+from services.recovery.jobs.purge import BinaryLogs
+from services.recovery.jobs.verify.verifier import Verifier
 from services.recovery.ports import (
     Admission,
     Executor,

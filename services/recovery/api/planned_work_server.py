@@ -10,13 +10,13 @@ from primacy.recovery.v1 import planned_work_pb2 as pb
 from primacy.recovery.v1 import planned_work_pb2_grpc
 from primacy.topology.v1.topology_pb2 import SchemaComparison
 
-from services.recovery.controller.planned_work import PlannedWorkRequests, Progress, Scope
-from services.recovery.controller.verifications import Verifier
 from services.recovery.core.model.planned_work import Drill
 from services.recovery.core.procedures.planned_work.drains import DEFAULT_DOWNTIME, DrainOptions
 from services.recovery.core.procedures.planned_work.roll import RollOptions
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.story import find_failover_refusal
+from services.recovery.jobs.planned_work import PlannedWorkRequests, Progress, Scope
+from services.recovery.jobs.verify.verifier import Verifier
 from services.recovery.messages.convert import roll_to_proto, verification_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.recovery.ports import AdminLogin

@@ -11,8 +11,8 @@ from lab.accounts import Account
 from lab.eventually import eventually
 from services.recovery.core.model.verification import TableCursor, Verification
 from services.recovery.core.rules.decision.verification import record_chunk
+from services.recovery.jobs.verify.comparer import MysqlComparer
 from services.recovery.ports import ComparisonWaits, TableComparer
-from services.recovery.verify.comparer import MysqlComparer
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from lab.eventually import eventually
-from services.recovery.controller.errant import ErrantTransactions
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model import advised
 from services.recovery.core.model.cluster.errant import ErrantContent, has_only_harmless_errant
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.advice.problem import Problem
+from services.recovery.jobs.errant import ErrantTransactions
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,

@@ -19,9 +19,9 @@ from typing import Any, Final, TypeVar
 from services.recovery.core.model.servers.inventory import Table, has_persistent_rows, list_volatile_tables
 from services.recovery.core.model.verification import MAX_KEYS, Chunk, TableCursor, TableResult
 from services.recovery.core.rules.decision.verification import shares_gtids
+from services.recovery.jobs.verify import statements
+from services.recovery.jobs.verify.statements import Definition, Key, Range, key_of
 from services.recovery.ports import ComparisonFailed, ComparisonWaits
-from services.recovery.verify import statements
-from services.recovery.verify.statements import Definition, Key, Range, key_of
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import AccessDenied, MysqlError, PrivilegeMissing, StatementFailed

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.controller.planned_work import PlannedWorkRequests, Scope
 from services.recovery.core.model.cluster.situation import as_unreachable
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import DrainedServer, PlannedWork, Roll
 from services.recovery.core.model.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.core.procedures.planned_work.drains import DrainOptions
 from services.recovery.core.procedures.planned_work.roll import RollOptions
+from services.recovery.jobs.planned_work import PlannedWorkRequests, Scope
 from services.shared.runtime.errors import NoLeader
 from services.shared.topology.findings import FindingKind
 from tests.support.recovery.fleet import FakeFleet

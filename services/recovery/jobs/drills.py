@@ -11,12 +11,12 @@ from typing import Final, NoReturn
 from primacy.recovery.v1.health_pb2 import ClusterHealth
 
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.controller.planned_work import PlannedWorkRequests
 from services.recovery.core.model.planned_work import Drill, PlannedWork
 from services.recovery.core.model.recovery import Precondition, RecoveryOptions
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.planned_work import drills
+from services.recovery.jobs.planned_work import PlannedWorkRequests
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DomainError
 
