@@ -19,9 +19,9 @@ from primacy.recovery.v1 import (
 
 from services.recovery.api.export_server import EXPORT_SERVICE_NAME, ExportServicer
 from services.recovery.assemble import RecoveryPorts, assemble
+from services.recovery.clients.gateway import GatewayClient
 from services.recovery.clients.host import HostChecks
 from services.recovery.clients.lease_holder import LeaseChecks
-from services.recovery.clients.nodes import GatewayClient
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.hooks import Hooks

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import grpc
 from primacy.analysis.v1.analysis_pb2 import Condition
@@ -47,12 +47,14 @@ from services.recovery.api.recovery_server import (
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.discovery import DiscoveryClient
 from services.recovery.clients.feeds import Feeds
+from services.recovery.clients.gateway import Gateway, Haproxies
 from services.recovery.clients.lease_holder import LeaseHolder, Presence
-from services.recovery.clients.nodes import Gateway, GroupWatch, Haproxies, Logins
+from services.recovery.clients.nodes import GroupWatch, Logins
 from services.recovery.clients.routers import RouterChecks
 from services.recovery.clients.server_keys import ServerKeys
 from services.recovery.controller.audit import StopNotes, log_stop
-from services.recovery.controller.declarations import Declarations
+from services.recovery.controller.declarations.forgetting import Forgetting
+from services.recovery.controller.declarations.records import Records
 from services.recovery.controller.healing import lift_blocks
 from services.recovery.controller.known_agents import store_agents
 from services.recovery.controller.loop import RecoveryApp
@@ -187,192 +189,236 @@ class RecoveryService:
 @asynccontextmanager
 async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIterator[RecoveryService]:
     """Yield the service, which does not run yet; close its executor and channels afterwards."""
-    node_state, telemetry = NodeState(), ports.telemetry
-    policies = Policies(node_state, Policy(mode=settings.policy))
-    calls = SideEffectMetrics(telemetry.meter)
     open_channel = steady_channels(ports.open_channel)
     async with (
         open_channel(settings.discovery_endpoint) as discovery,
         open_channel(settings.analysis_endpoint) as analysis,
-        open_channel(settings.consensus_endpoint) as consensus_channel,
+        open_channel(settings.consensus_endpoint) as consensus,
         AsyncExitStack() as stack,
     ):
-        consensus = ConsensusClient(consensus_channel)
-        sent = AuditedMessages(consensus_channel, ports.add_audit_record, settings.node)
-        notifier = Notifier(
-            ports.targets, (settings.link_url, settings.trace_url), sent, lambda: node_state.leadership.local
+        parts = _Parts(settings, ports, _Channels(discovery, analysis, consensus), stack)
+        forwarding = ForwardInterceptor(carrying(ports.open_channel), FORWARD_WITHIN_S)
+        api = Api(ERROR_DOMAIN, ERRORS, _SERVICES, parts.add_servicers, [forwarding, ClockInterceptor()])
+        yield RecoveryService(api, parts.app, parts.health, parts.holder, parts.keys, parts.run, parts.stop)
+
+
+class _Channels(NamedTuple):
+    discovery: grpc.aio.Channel
+    analysis: grpc.aio.Channel
+    consensus: grpc.aio.Channel
+
+
+class _Parts:
+    """The parts of the service. They need each other in circles, so a part reaches a later one through a function."""
+
+    def __init__(
+        self, settings: RecoverySettings, ports: RecoveryPorts, channels: _Channels, stack: AsyncExitStack
+    ) -> None:
+        self.settings, self.ports = settings, ports
+        self.state = NodeState()
+        self.policies = Policies(self.state, Policy(mode=settings.policy))
+        self.consensus, self.monitoring = ConsensusClient(channels.consensus), DiscoveryClient(channels.discovery)
+        self.keys = ServerKeys(partial(self.consensus.pin_server_key, settings.node))
+        self.changed = asyncio.Event()
+        self._make_reporter(channels)
+        self._make_routers(stack)
+        self._make_control_loop(stack)
+        self._make_watchers(channels)
+        self._make_jobs()
+
+    def _make_reporter(self, channels: _Channels) -> None:
+        settings, ports, state, telemetry = self.settings, self.ports, self.state, self.ports.telemetry
+        sent = AuditedMessages(channels.consensus, ports.add_audit_record, settings.node)
+        links = settings.link_url, settings.trace_url
+        self.notifier = Notifier(ports.targets, links, sent, lambda: state.leadership.local)
+        reporter = Reporter(settings.node, state, self.policies, telemetry.meter, telemetry.tracing, self.notifier)
+        state.on_begin, state.on_end = reporter.began, reporter.ended
+
+    def _make_routers(self, stack: AsyncExitStack) -> None:
+        settings, ports, state = self.settings, self.ports, self.state
+        self.stores = stores_of(settings, ports.store_access, state, ports.gateway)
+        self.resolve = system_resolver(settings.key_value_timeout)
+        wanted = WantedClusters(state, self.policies, settings.proxysql_hostgroups, settings.proxysql_addresses)
+        self.proxies = proxysql_of(
+            settings, ports.proxysql_account, wanted, self.resolve, lambda: self.holder.live and state.leadership.local
         )
-        reporter = Reporter(settings.node, node_state, policies, telemetry.meter, telemetry.tracing, notifier)
-        node_state.on_begin, node_state.on_end = reporter.began, reporter.ended
-        keys = ServerKeys(partial(consensus.pin_server_key, settings.node))
-        executor = stack.enter_context(ports.open_executor(node_state, keys))
-        stops = StopNotes(log_stop, consensus.note_stop)
-        stores = stores_of(settings, ports.store_access, node_state, ports.gateway)
-        resolve = system_resolver(settings.key_value_timeout)
-        wanted = WantedClusters(node_state, policies, settings.proxysql_hostgroups, settings.proxysql_addresses)
-        proxies = proxysql_of(
-            settings, ports.proxysql_account, wanted, resolve, lambda: holder.live and node_state.leadership.local
-        )
-        for proxy in proxies:
+        for proxy in self.proxies:
             stack.push_async_callback(proxy.close)
-        haproxies = Haproxies(ports.gateway)
-        router_ports: tuple[RouterPort, ...] = (haproxies, *proxies, stores)
-        caller = HookCaller(ports.open_hook_channel, lambda: node_state.leadership.term, calls.of_hooks, ports.hooks)
+        self.haproxies = Haproxies(ports.gateway)
+        self.router_ports: tuple[RouterPort, ...] = (self.haproxies, *self.proxies, self.stores)
+        self.routers: RouterChecks = RouterChecks(
+            lambda: self.node, lambda: self.group, self.router_ports, self.haproxies, self.consensus.registry
+        )
+
+    def _make_side_effects(self, stack: AsyncExitStack) -> SideEffectHandlers:
+        ports, calls = self.ports, SideEffectMetrics(self.ports.telemetry.meter)
+        caller = HookCaller(ports.open_hook_channel, lambda: self.state.leadership.term, calls.of_hooks, ports.hooks)
         stack.callback(caller.close)
-        routers: RouterChecks = RouterChecks(lambda: node, lambda: group, router_ports, haproxies, consensus.registry)
         by_kind: dict[StepKind, SideEffectHandler] = {
             StepKind.HOOK: caller.execute,
-            StepKind.STORE: calls.of_stores(stores.execute),
-            StepKind.ROUTE: routers.execute,
+            StepKind.STORE: calls.of_stores(self.stores.execute),
+            StepKind.ROUTE: self.routers.execute,
         }
-        changed = asyncio.Event()
-        session_id = str(new_uuid())
+        return SideEffectHandlers(ports.hooks(), self.stores.names, by_kind, caller.call, self.routers)
 
-        def able() -> bool:
-            return feeds.able(has_ready_peer=group.has_ready_peer) and not group.must_not_lead
-
-        def may_rest() -> bool:
-            # ProxySQL is corrected without a guard, and a former primary is locked out the moment it responds.
-            return not proxies and not app.awaits_former_primary
-
-        holder = LeaseHolder(consensus, session_id, boot_id(), boottime_ns, lambda: app.consider(), able, may_rest)
-        renewals = AgentRenewals.of(settings.tls_cert_file, consensus.record_certificate)
-        agents: AgentServicer = AgentServicer(
-            lambda: node,
-            lambda: group.recovery_endpoints,
-            renewals,
-            lambda *request: planned_work.hand_over(*request),
-            lambda: Rewinds(app),
-            ports.trust,
+    def _make_control_loop(self, stack: AsyncExitStack) -> None:
+        settings, consensus, session_id = self.settings, self.consensus, str(new_uuid())
+        self.holder: LeaseHolder = LeaseHolder(
+            consensus, session_id, boot_id(), boottime_ns, lambda: self.app.consider(), self._is_able, self._may_rest
         )
-        monitoring = DiscoveryClient(discovery)
-        node = RecoveryNode(
+        self.presence = Presence(consensus, session_id, self._is_able)
+        self.stops = StopNotes(log_stop, consensus.note_stop)
+        self.agents: AgentServicer = AgentServicer(
+            lambda: self.node,
+            lambda: self.group.recovery_endpoints,
+            AgentRenewals.of(settings.tls_cert_file, consensus.record_certificate),
+            lambda *request: self.planned_work.hand_over(*request),
+            lambda: Rewinds(self.app),
+            self.ports.trust,
+        )
+        self.node: RecoveryNode = RecoveryNode(
             settings.node,
-            node_state,
-            policies,
-            holder,
+            self.state,
+            self.policies,
+            self.holder,
             consensus,
-            executor,
-            stops,
+            stack.enter_context(self.ports.open_executor(self.state, self.keys)),
+            self.stops,
             settings.apply_timeout,
-            SideEffectHandlers(ports.hooks(), stores.names, by_kind, caller.call, routers),
-            agents,
-            monitoring.refresh,
-            partial(keys.unpin, partial(consensus.delete_server_key, settings.node)),
+            self._make_side_effects(stack),
+            self.agents,
+            self.monitoring.refresh,
+            partial(self.keys.unpin, partial(consensus.delete_server_key, settings.node)),
             bool(settings.mysql_replication_user or settings.mysql_replication_credentials_query),
         )
-        app = RecoveryApp(node)
-        durability = app.durability_keeper(partial(consensus.set_durability_state, settings.node))
+        self.app: RecoveryApp = RecoveryApp(self.node)
+        self.durability = self.app.durability_keeper(partial(consensus.set_durability_state, settings.node))
 
-        def events() -> Iterable[Notification]:
-            return current_events(
-                [record.recovery for record in node_state.records.values()],
-                app.known_blocked,
-                node_state.findings,
-                health.fleet,
-                health.clusters.values(),
-                lambda cluster_id: policies.policy(cluster_id).block_period,
-                utc_now(),
-            )
+    def _make_watchers(self, channels: _Channels) -> None:
+        ports, state, meter = self.ports, self.state, self.ports.telemetry.meter
+        self.feeds = Feeds(
+            state,
+            channels.discovery,
+            channels.analysis,
+            self.consensus,
+            self.settings.stream_silence,
+            self._take_note,
+            lambda leads: self.holder.note_leadership(leads=leads),
+            self.keys.apply,
+        )
+        self.logins = ports.logins(self.node, self.keys)
+        self.group: GroupWatch = GroupWatch(
+            self.settings,
+            self.node,
+            self.feeds,
+            self.logins,
+            self.router_ports,
+            self.haproxies,
+            steady_channels(ports.open_channel),
+            ports.check_host,
+        )
+        self.hook_checks = RebuildHookChecks(self.node)
+        self.health = HealthMonitor(self.app, self.group.view, hook_failures=self.hook_checks.failures)
+        add_health_gauges(meter, state, lambda: self.health.fleet, self.health.clusters.values)
+        make_gauges(meter, lambda: self.stores.right, lambda: state.open_count, lambda: len(self.app.known_blocked))
 
-        def lost_quorum() -> Notification | None:
-            return of_lost_quorum(health.fleet, utc_now()) if group.view().reports_lost_quorum else None
-
-        def take_note() -> None:
-            holder.wake()
-            changed.set()
-            agents.notice()
-            stores.notice()
-            for proxy in proxies:
-                proxy.notice()
-            app.consider()
-
-        feeds = Feeds(
-            node_state,
-            discovery,
-            analysis,
+    def _make_jobs(self) -> None:
+        ports, app, consensus, keys = self.ports, self.app, self.consensus, self.keys
+        self.records = Records(app, consensus)
+        self.forgetting = Forgetting(self.records, self.monitoring)
+        self.admission = (
+            ports.admission(self.node, keys, lambda: self.group.recovery_endpoints) if ports.admission else None
+        )
+        self.planned_work: PlannedWorkRequests = PlannedWorkRequests(
+            app,
             consensus,
-            settings.stream_silence,
-            take_note,
-            lambda leads: holder.note_leadership(leads=leads),
-            keys.apply,
+            self.monitoring,
+            self.forgetting,
+            ports.provision(keys),
+            self.health.clusters,
+            self.admission,
         )
-        presence = Presence(consensus, session_id, able)
-        logins = ports.logins(node, keys)
-        group = GroupWatch(settings, node, feeds, logins, router_ports, haproxies, open_channel, ports.check_host)
-        hook_checks = RebuildHookChecks(node)
-        health = HealthMonitor(app, group.view, hook_failures=hook_checks.failures)
-        add_health_gauges(telemetry.meter, node_state, lambda: health.fleet, health.clusters.values)
-        make_gauges(
-            telemetry.meter, lambda: stores.right, lambda: node_state.open_count, lambda: len(app.known_blocked)
+        self.verifier = Verifier(self.node, consensus, partial(ports.open_comparer, keys))
+
+    def _is_able(self) -> bool:
+        return self.feeds.able(has_ready_peer=self.group.has_ready_peer) and not self.group.must_not_lead
+
+    def _may_rest(self) -> bool:
+        # ProxySQL is corrected without a guard, and a former primary is locked out the moment it responds.
+        return not self.proxies and not self.app.awaits_former_primary
+
+    def _take_note(self) -> None:
+        self.holder.wake()
+        self.changed.set()
+        self.agents.notice()
+        self.stores.notice()
+        for proxy in self.proxies:
+            proxy.notice()
+        self.app.consider()
+
+    def _list_events(self) -> Iterable[Notification]:
+        return current_events(
+            [record.recovery for record in self.state.records.values()],
+            self.app.known_blocked,
+            self.state.findings,
+            self.health.fleet,
+            self.health.clusters.values(),
+            lambda cluster_id: self.policies.policy(cluster_id).block_period,
+            utc_now(),
         )
 
-        declarations = Declarations(app, consensus, monitoring)
-        admission = None if ports.admission is None else ports.admission(node, keys, lambda: group.recovery_endpoints)
-        planned_work: PlannedWorkRequests = PlannedWorkRequests(
-            app, consensus, monitoring, declarations, ports.provision(keys), health.clusters, admission
+    def _find_lost_quorum(self) -> Notification | None:
+        return of_lost_quorum(self.health.fleet, utc_now()) if self.group.view().reports_lost_quorum else None
+
+    def add_servicers(self, server: grpc.aio.Server) -> None:
+        work = PlannedWorkServicer(self.planned_work, self.verifier, self.monitoring.read_schemas, self.health)
+        previews = partial(preview, self.node, self.resolve)
+        health = HealthServicer(
+            self.health, self.state.cluster_or_standby, self.routers.forget, previews, self.logins.check_now
         )
-        verifier = Verifier(node, consensus, partial(ports.open_comparer, keys))
+        reports = NodeReportServicer(self.group.report, self.routers)
+        testing = NotificationServicer(lambda: self.notifier.send_test(example(utc_now())))
+        topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(self.app.requests), server)
+        recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(self.app), server)
+        planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(work, server)
+        cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(self.records, self.forgetting), server)
+        agent_pb2_grpc.add_AgentServiceServicer_to_server(self.agents, server)
+        health_pb2_grpc.add_HealthServiceServicer_to_server(health, server)
+        node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(reports, server)
+        notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server)
 
-        def add_servicers(server: grpc.aio.Server) -> None:
-            topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server)
-            recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(app), server)
-            planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(
-                PlannedWorkServicer(planned_work, verifier, monitoring.read_schemas, health), server
-            )
-            cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(declarations), server)
-            agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server)
-            health_pb2_grpc.add_HealthServiceServicer_to_server(
-                HealthServicer(
-                    health,
-                    node_state.cluster_or_standby,
-                    routers.forget,
-                    partial(preview, node, resolve),
-                    logins.check_now,
-                ),
-                server,
-            )
-            node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(
-                NodeReportServicer(group.report, routers), server
-            )
-            testing = NotificationServicer(lambda: notifier.send_test(example(utc_now())))
-            notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server)
+    async def run(self) -> None:
+        ports, node, app, notifier = self.ports, self.node, self.app, self.notifier
+        async with asyncio.TaskGroup() as tasks:
+            for part in (
+                app.run(),
+                self.holder.run(),
+                self.presence.run(),
+                self.stops.run(),
+                apart(self.keys.run),
+                self.stores.run(),
+                *(apart(proxy.run) for proxy in self.proxies),
+                apart(self.durability.run),
+                apart(partial(store_agents, node, partial(self.consensus.set_known_agent, node.name))),
+                *map(apart, (ports.telemetry.run, notifier.run, self.logins.run, self.group.run, self.health.run)),
+                apart(partial(notifier.watch, self._list_events, self._find_lost_quorum)),
+                apart(partial(lift_blocks, node)),
+                apart(ErrantTransactions(app).run),
+                apart(BinaryLogs(app).run),
+                apart(Drills(app, self.planned_work, self.health.clusters).run),
+                apart(self.verifier.run),
+                apart(self.hook_checks.run),
+                *([apart(partial(ports.keep_claims, node, self.keys, self._take_note))] if ports.keep_claims else ()),
+                *([apart(self.admission.run)] if self.admission else ()),
+                report_health(ports.set_serving, self.feeds, self.changed),
+                self.feeds.run(),
+            ):
+                tasks.create_task(part)
 
-        async def run() -> None:
-            async with asyncio.TaskGroup() as tasks:
-                for part in (
-                    app.run(),
-                    holder.run(),
-                    presence.run(),
-                    stops.run(),
-                    apart(keys.run),
-                    stores.run(),
-                    *(apart(proxy.run) for proxy in proxies),
-                    apart(durability.run),
-                    apart(partial(store_agents, node, partial(consensus.set_known_agent, settings.node))),
-                    *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
-                    apart(partial(notifier.watch, events, lost_quorum)),
-                    apart(partial(lift_blocks, node)),
-                    apart(ErrantTransactions(app).run),
-                    apart(BinaryLogs(app).run),
-                    apart(Drills(app, planned_work, health.clusters).run),
-                    apart(verifier.run),
-                    apart(hook_checks.run),
-                    *([apart(partial(ports.keep_claims, node, keys, take_note))] if ports.keep_claims else ()),
-                    *([apart(admission.run)] if admission else ()),
-                    report_health(ports.set_serving, feeds, changed),
-                    feeds.run(),
-                ):
-                    tasks.create_task(part)
-
-        async def stop() -> None:
-            await holder.release()
-            health.end_watches()
-            agents.end_streams()
-
-        forwarding = ForwardInterceptor(carrying(ports.open_channel), FORWARD_WITHIN_S)
-        api = Api(ERROR_DOMAIN, ERRORS, _SERVICES, add_servicers, [forwarding, ClockInterceptor()])
-        yield RecoveryService(api, app, health, holder, keys, run, stop)
+    async def stop(self) -> None:
+        await self.holder.release()
+        self.health.end_watches()
+        self.agents.end_streams()
 
 
 def proxysql_of(

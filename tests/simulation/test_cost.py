@@ -20,8 +20,8 @@ def _work(fleet: Fleet) -> Counter[str]:
     app, health = node.recovery.app, node.recovery.health
     return Counter(
         decisions=app.decisions.count,
-        assessments=health.assessment_count,
-        rehearsals=health.dry_run_count,
+        assessments=health.assessor.count,
+        rehearsals=health.dry_runs.count,
         # It grows whenever recovery converts a whole instance or a new record, but not with positions.
         versions=sum(app.node.state.version_of(fleet.clusters[0].cluster_id)),
         log_entries=member.loop.machine.mark.applied_index,

@@ -9,7 +9,11 @@ from google.protobuf.duration_pb2 import Duration
 from primacy.recovery.v1 import cluster_pb2 as pb
 from primacy.recovery.v1 import cluster_pb2_grpc
 
-from services.recovery.controller.declarations import Declarations, Outcome, ReleaseTerms
+from services.recovery.controller.declarations.forgetting import Forgetting, ReleaseTerms
+from services.recovery.controller.declarations.records import Outcome, Records
+from services.recovery.controller.declarations.roles import Roles
+from services.recovery.controller.declarations.standbys import Standbys
+from services.recovery.controller.declarations.upstreams import Upstreams
 from services.recovery.messages.convert import roles_to_proto, standby_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.shared.group.record import Pause
@@ -30,26 +34,27 @@ _MAX_NAME: Final = 255
 class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
     """`primacy.recovery.v1.ClusterService`."""
 
-    def __init__(self, declarations: Declarations) -> None:
-        self._declarations = declarations
+    def __init__(self, records: Records, forgetting: Forgetting) -> None:
+        self._roles, self._standbys, self._upstreams = Roles(records), Standbys(records), Upstreams(records)
+        self._forgetting = forgetting
 
     async def PauseCluster(self, request: pb.PauseClusterRequest, context: Any) -> pb.PauseClusterResponse:
         given = fields_from_request(request, "cluster", "reason")
         end_time = utc_now() + _duration(request.duration) if request.HasField("duration") else None
         pause = Pause.until(_owner(given["owner"]), _stripped(given["reason"], "reason"), end_time)
-        outcome = await self._declarations.pause(request.cluster, pause, dry_run=request.validate_only)
+        outcome = await self._roles.pause(request.cluster, pause, dry_run=request.validate_only)
         return pb.PauseClusterResponse(declaration=_to_proto(outcome))
 
     async def ResumeCluster(self, request: pb.ResumeClusterRequest, context: Any) -> pb.ResumeClusterResponse:
         owner = _owner(fields_from_request(request, "cluster")["owner"])
-        outcome = await self._declarations.resume(
+        outcome = await self._roles.resume(
             request.cluster, owner, accept_loss=request.accept_loss, dry_run=request.validate_only
         )
         return pb.ResumeClusterResponse(declaration=_to_proto(outcome))
 
     async def AdoptPrimary(self, request: pb.AdoptPrimaryRequest, context: Any) -> pb.AdoptPrimaryResponse:
         given = fields_from_request(request, "instance")
-        outcome = await self._declarations.adopt(
+        outcome = await self._roles.adopt(
             given["instance"],
             _owner(given["owner"]),
             given.get("expected_epoch"),
@@ -61,24 +66,24 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
     async def SplitCluster(self, request: pb.SplitClusterRequest, context: Any) -> pb.SplitClusterResponse:
         given = fields_from_request(request, "instance", "alias")
         alias = _name(request.alias, "alias")
-        outcome = await self._declarations.split(
+        outcome = await self._roles.split(
             given["instance"], alias, _owner(given["owner"]), dry_run=request.validate_only
         )
         return pb.SplitClusterResponse(declaration=_to_proto(outcome))
 
     async def SetPartner(self, request: pb.SetPartnerRequest, context: Any) -> pb.SetPartnerResponse:
         partner = fields_from_request(request, "cluster").get("instance")
-        outcome = await self._declarations.set_partner(request.cluster, partner, dry_run=request.validate_only)
+        outcome = await self._roles.set_partner(request.cluster, partner, dry_run=request.validate_only)
         return pb.SetPartnerResponse(declaration=_to_proto(outcome))
 
     async def ConfirmData(self, request: pb.ConfirmDataRequest, context: Any) -> pb.ConfirmDataResponse:
         instance = fields_from_request(request, "instance")["instance"]
-        outcome = await self._declarations.confirm_data(instance, dry_run=request.validate_only)
+        outcome = await self._roles.confirm_data(instance, dry_run=request.validate_only)
         return pb.ConfirmDataResponse(declaration=_to_proto(outcome))
 
     async def AcceptUpstream(self, request: pb.AcceptUpstreamRequest, context: Any) -> pb.AcceptUpstreamResponse:
         fields = fields_from_request(request, "cluster")
-        outcome = await self._declarations.accept_upstream(
+        outcome = await self._upstreams.accept_upstream(
             request.cluster,
             fields.get("channel"),
             request.password_name,
@@ -89,7 +94,7 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
 
     async def RemoveUpstream(self, request: pb.RemoveUpstreamRequest, context: Any) -> pb.RemoveUpstreamResponse:
         channel = fields_from_request(request, "cluster").get("channel")
-        outcome = await self._declarations.remove_upstream(
+        outcome = await self._upstreams.remove_upstream(
             request.cluster, channel, accept_loss=request.accept_loss, dry_run=request.validate_only
         )
         return pb.RemoveUpstreamResponse(declaration=_to_proto(outcome))
@@ -99,7 +104,7 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         if request.rebuild and not request.validate_only and not (caller := current_caller()).role.includes(Role.ADMIN):
             raise RoleMissing(caller.name, "SetStandby with rebuild", caller.role.word, Role.ADMIN.word)
         standby = _stripped(words_from_request(request.standby, "standby", _MAX_NAME), "standby")
-        outcome = await self._declarations.set_standby(
+        outcome = await self._standbys.set_standby(
             request.cluster,
             standby,
             request.name and _name(request.name, "name"),
@@ -115,12 +120,12 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
     async def UnsetStandby(self, request: pb.UnsetStandbyRequest, context: Any) -> pb.UnsetStandbyResponse:
         owner, standby = _owner(fields_from_request(request)["owner"]), _name(request.standby, "standby")
         alias = _name(request.alias or standby, "alias")
-        outcome = await self._declarations.unset_standby(standby, alias, owner, dry_run=request.validate_only)
+        outcome = await self._standbys.unset_standby(standby, alias, owner, dry_run=request.validate_only)
         return pb.UnsetStandbyResponse(declaration=_to_proto(outcome))
 
     async def GetStandbys(self, request: pb.GetStandbysRequest, context: Any) -> pb.GetStandbysResponse:
         fields_from_request(request, "cluster")
-        record, primary, standbys = await self._declarations.standbys(request.cluster)
+        record, primary, standbys = await self._standbys.describe(request.cluster)
         return pb.GetStandbysResponse(
             active=record.active_subcluster,
             primary=str(primary.key),
@@ -132,9 +137,9 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         given = fields_from_request(request, *(() if request.cluster else ("instance",)))
         terms = ReleaseTerms(_owner(request.owner), request.undo_settings)
         if request.cluster:
-            outcome = await self._declarations.forget_cluster(request.cluster, terms, dry_run=request.validate_only)
+            outcome = await self._forgetting.forget_cluster(request.cluster, terms, dry_run=request.validate_only)
         else:
-            outcome = await self._declarations.forget(given["instance"], terms, dry_run=request.validate_only)
+            outcome = await self._forgetting.forget(given["instance"], terms, dry_run=request.validate_only)
         return pb.ForgetMembersResponse(declaration=_to_proto(outcome), settings_remain=outcome.settings_remain)
 
 

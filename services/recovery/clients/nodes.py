@@ -3,58 +3,40 @@
 from __future__ import annotations
 
 import asyncio
-import http.client
-import json
-import re
-import shutil
-import ssl
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from importlib.metadata import version
-from pathlib import Path
 from typing import Final, NoReturn, Protocol
-from urllib.parse import quote
 
 import grpc
-from cryptography import x509
-from cryptography.exceptions import InvalidSignature
-from google.protobuf import json_format
 from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import node_report_pb2, node_report_pb2_grpc
-from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
+from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.clients.consensus_client import LEASE
 from services.recovery.clients.feeds import Feeds
+from services.recovery.clients.gateway import Haproxies
+from services.recovery.clients.node_files import expiry_times, hook_problems
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.model.hooks import HookPoint, Hooks, RunProgram
+from services.recovery.core.model.hooks import HookPoint
 from services.recovery.health import group, reach
 from services.recovery.health.readiness import report_other_group
 from services.recovery.ports import RouterPort
 from services.recovery.settings import RecoverySettings
-from services.shared.runtime.clock import from_wall, monotonic_s, until_tick_s, utc_now, wall_clock_step
+from services.shared.runtime.clock import from_wall, monotonic_s, until_tick_s, utc_now
 from services.shared.runtime.rpc.assembly import OpenChannel
 from services.shared.runtime.rpc.grpc_client import response_or_none
-from services.shared.runtime.rpc.timestamps import shifted
 from services.shared.runtime.system import in_thread
 
 _CALL_S: Final = 3.0
-_ANSWER_S: Final = 0.8
-"""What the gateway gets beyond its wait for routers; less than the leader gives this node."""
-_INTERPRETER: Final = re.compile(r"#! *(?:/usr/bin/env +(?=\w))?([^ \t\n\0]+)")
-"""As for the kernel, the carriage return of a file with Windows line endings is a part of the name."""
-_ROUTERS: Final = "/routers"
-_HTTP_ERRORS: Final = (OSError, ValueError, http.client.HTTPException)
 _GROUP_INTERVAL_S: Final = 1.0
 _NODE_INTERVAL_S: Final = 3.0
 _FIRST_INTERVAL_S: Final = 0.25
 """Intervals grow from this one: the first polls find services that are still starting, and no cluster is ready then."""
-_CONNECTION_S: Final = 30.0
-"""How long a connection to the gateway is used: only a new one shows that it accepts clients, and its certificate."""
 
 
 class Logins(Protocol):
@@ -74,56 +56,6 @@ class Logins(Protocol):
 
     async def check_now(self, cluster_id: str) -> None:
         """Check the logins of a cluster ahead of its turn, and wait a few seconds at most for the result."""
-
-
-class Gateway(Protocol):
-    """The gateway of this node. None: it does not respond, or is not healthy."""
-
-    async def routers(self) -> Sequence[RouterReport] | None:
-        """Return what it knows about HAProxies."""
-
-    async def check(self, request: CheckRoutersRequest) -> Sequence[RouterReport] | None:
-        """Return what the HAProxies of a cluster answer now."""
-
-    async def forget(self, name: str) -> bool:
-        """Make it forget an HAProxy that does not follow it; return whether it did."""
-
-    async def routes(self) -> Mapping[str, tuple[int, bool | None]] | None:
-        """Return by cluster ID the epoch of each primary, and whether it may receive writes; None = no evidence."""
-
-
-class Haproxies:
-    """The `RouterPort` of the HAProxies that follow the gateway of this node.
-
-    Attributes:
-        names: Those that the gateway knew when it last responded.
-    """
-
-    def __init__(self, gateway: Gateway) -> None:
-        self._gateway = gateway
-        self._reports: Sequence[RouterReport] = ()
-        self.names: set[str] = set()
-
-    def reports(self) -> Sequence[RouterReport]:
-        return self._reports
-
-    async def check(self, request: CheckRoutersRequest) -> Sequence[RouterReport] | None:
-        return await self._gateway.check(request)
-
-    async def refresh(self) -> bool:
-        """Renew the reports; return whether the gateway has responded."""
-        reports = await self._gateway.routers()
-        self._reports = reports or ()
-        if reports is not None:
-            self.names = {report.name for report in reports}
-        return reports is not None
-
-    async def forget(self, name: str) -> bool:
-        """Make the gateway forget an HAProxy that does not follow it; return whether it did."""
-        if was_known := await self._gateway.forget(name):
-            self._reports = [report for report in self._reports if report.name != name]
-            self.names.discard(name)
-        return was_known
 
 
 class GroupWatch:
@@ -391,133 +323,3 @@ async def _repeat(poll: Callable[[], Awaitable[None]], interval_s: float, is_cal
         await asyncio.sleep(until_tick_s(interval_s))
         if is_calm():
             await asyncio.sleep(until_tick_s(interval_s))
-
-
-class GatewayClient:
-    """The `Gateway` of this node. Periodic reads share a connection: a TLS handshake for each took 2 % of a core."""
-
-    def __init__(self, settings: RecoverySettings) -> None:
-        self._settings = settings
-        self._connection: http.client.HTTPConnection | None = None
-        self._connected_s = 0.0
-
-    async def routers(self) -> Sequence[RouterReport] | None:
-        return await in_thread(self._routers) if self._settings.gateway_endpoint else ()
-
-    async def check(self, request: CheckRoutersRequest) -> Sequence[RouterReport] | None:
-        if not self._settings.gateway_endpoint:
-            return ()
-        timeout_s = request.wait.ToTimedelta().total_seconds() + _ANSWER_S
-        return _reports_in(await in_thread(self._once, "POST", _ROUTERS, json_format.MessageToJson(request), timeout_s))
-
-    async def forget(self, name: str) -> bool:
-        if not self._settings.gateway_endpoint:
-            return False
-        return await in_thread(self._once, "DELETE", f"{_ROUTERS}?name={quote(name)}", "", _CALL_S) is not None
-
-    async def routes(self) -> Mapping[str, tuple[int, bool | None]] | None:
-        if not self._settings.gateway_endpoint:
-            return None
-        body = await in_thread(self._once, "GET", "/standings", "", _CALL_S)
-        if body is None:
-            return None
-        return {cluster_id: (route["epoch"], route["routed"]) for cluster_id, route in json.loads(body).items()}
-
-    def _routers(self) -> Sequence[RouterReport] | None:
-        if monotonic_s() >= self._connected_s + _CONNECTION_S:
-            self.close()
-        may_be_closed = self._connection is not None
-        if self._get("/health") is None and (not may_be_closed or self._get("/health") is None):
-            return None
-        return _reports_in(self._get(_ROUTERS)) or ()
-
-    def _get(self, path: str) -> str | None:
-        """Return the body of a response; None unless its status is 200, and then the connection is closed."""
-        with suppress(*_HTTP_ERRORS):
-            if self._connection is None:
-                self._connection, self._connected_s = self._connect(_CALL_S), monotonic_s()
-            return _request(self._connection, "GET", path)
-        self.close()
-        return None
-
-    def _once(self, method: str, path: str, body: str, timeout_s: float) -> str | None:
-        """Like `_get`, on a connection of its own."""
-        with suppress(*_HTTP_ERRORS), closing(self._connect(timeout_s)) as connection:
-            return _request(connection, method, path, body)
-        return None
-
-    def _connect(self, timeout_s: float) -> http.client.HTTPConnection:
-        endpoint = self._settings.gateway_endpoint
-        if not self._settings.tls_enabled:
-            return http.client.HTTPConnection(endpoint, timeout=timeout_s)
-        authorities, key, chain = self._settings.tls_files
-        context = ssl.create_default_context(cafile=authorities)
-        context.load_cert_chain(chain, key)
-        return http.client.HTTPSConnection(endpoint, timeout=timeout_s, context=context)
-
-    def close(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.close()
-
-
-def _request(connection: http.client.HTTPConnection, method: str, path: str, body: str | None = None) -> str:
-    connection.request(method, path, body, headers={"Host": "localhost"})
-    with connection.getresponse() as response:
-        if response.status != http.HTTPStatus.OK:
-            raise http.client.HTTPException(response.status)
-        return response.read().decode()
-
-
-def _reports_in(body: str | None) -> Sequence[RouterReport] | None:
-    response = node_report_pb2.CheckRoutersResponse()
-    with suppress(json_format.ParseError):
-        if body is not None:
-            return shifted(json_format.Parse(body, response, ignore_unknown_fields=True), -wall_clock_step()).routers
-    return None
-
-
-def hook_problems(node: str, hooks: Hooks) -> Iterator[Condition]:
-    """Yield a problem for each hook whose program cannot be started. No hook is called."""
-    for hook in hooks.hooks:
-        match hook.action:
-            case RunProgram((program, *_), environment) if "{" not in program:  # A placeholder has no value yet.
-                if missing := _missing_program(program, environment.get("PATH")):
-                    evidence = f"{missing}, the program of hook {hook.subject}, is missing or not executable on {node}"
-                    yield group.report_not_ready("hook-missing", evidence, "install it, or remove the hook")
-            case _:
-                pass
-
-
-def _missing_program(program: str, path: str | None) -> str:
-    """Return a program, or the interpreter in its first line, if that cannot be started; otherwise empty."""
-    if (file := shutil.which(program, path=path)) is None:
-        return program
-    with suppress(OSError), Path(file).open("rb") as script:
-        if match := _INTERPRETER.match(script.readline(256).decode(errors="replace")):
-            return "" if shutil.which(match[1], path=path) else repr(match[1])
-    return ""
-
-
-def expiry_times(chain_file: Path, authorities_file: Path) -> dict[str, datetime | None]:
-    """Return when a certificate chain and its authority expire, by file; None: the file cannot be read.
-
-    A bundle may keep authorities that are no longer used, so the one that issued the chain counts.
-    """
-    chain, authorities = _certificates(chain_file), _certificates(authorities_file)
-    issuers = []
-    for authority in authorities if chain else ():
-        with suppress(ValueError, TypeError, InvalidSignature):
-            chain[-1].verify_directly_issued_by(authority)
-            issuers.append(authority)
-    return {
-        str(chain_file): min((certificate.not_valid_after_utc for certificate in chain), default=None),
-        str(authorities_file): max((issuer.not_valid_after_utc for issuer in issuers or authorities), default=None),
-    }
-
-
-def _certificates(file: Path) -> list[x509.Certificate]:
-    try:
-        return x509.load_pem_x509_certificates(file.read_bytes())
-    except (OSError, ValueError):
-        return []

@@ -18,7 +18,9 @@ from primacy.consensus.v1 import registry_pb2, registry_pb2_grpc
 from primacy.recovery.v1 import node_report_pb2 as pb
 from primacy.recovery.v1.health_pb2 import AgentReport
 
-from services.recovery.clients.nodes import GroupWatch, Haproxies, hook_problems
+from services.recovery.clients.gateway import Haproxies
+from services.recovery.clients.node_files import hook_problems
+from services.recovery.clients.nodes import GroupWatch
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.model.errors import RouterUnknown, WorkRefused
 from services.recovery.core.model.hooks import Hooks, list_hooks_after, list_parallel_hooks

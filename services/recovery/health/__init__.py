@@ -1,4 +1,5 @@
 """The verdict on health; `docs/reference/health.md` explains it.
 
-Only `monitor.py` and `budget.py` read a clock. The other modules get all inputs as arguments.
+Only `monitor.py`, `dry_runs.py` and `budget.py` read a clock. `evidence.py` and `assessment.py` also read the state of
+this node. The other modules get all inputs as arguments.
 """

@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 
 from primacy.recovery.v1.health_pb2 import ClusterHealth
 
-from services.recovery.controller.declarations import Declarations, ReleaseTerms
+from services.recovery.controller.declarations.forgetting import Forgetting, ReleaseTerms
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRefused, ChangeRequest
@@ -134,7 +134,7 @@ class PlannedWorkRequests:
         app: RecoveryApp,
         store: ClusterStore,
         monitoring: Monitoring,
-        declarations: Declarations,
+        forgetting: Forgetting,
         provision: Provision,
         health: Mapping[str, ClusterHealth],
         admission: Admission | None = None,
@@ -144,7 +144,7 @@ class PlannedWorkRequests:
         self._state = app.node.state
         self._store = store
         self._monitoring = monitoring
-        self._declarations = declarations
+        self._forgetting = forgetting
         self._provision = provision
         self._health = health
         self._admission = admission
@@ -345,11 +345,10 @@ class PlannedWorkRequests:
         scope, release = Scope(endpoint), ReleaseTerms(terms.owner, undo_settings)
         ((cluster_id, (key,)),) = self._servers(scope).items()
         self._record(cluster_id)
-        self._declarations.require_release(release)
         if dry_run:
             progress = await self.drain(scope, terms, wait, dry_run=True)
             progress.effects.append(f"{key} no longer replicates, and is forgotten; its data is kept")
-            released = await self._declarations.release({key: False}, release, dry_run=True)
+            released = await self._forgetting.release({key: False}, release, dry_run=True)
             return Progress([*progress.effects, *released.effects], settings_remain=released.settings_remain)
         self._require_drain_allowed(cluster_id, [key])
         if (server := self._state.snapshot.at(key)) and server.responds and server.channels:
@@ -359,7 +358,7 @@ class PlannedWorkRequests:
         )
         if not progress.waits_for:
             with _keeping_effects(progress):
-                outcome = await self._declarations.forget(key, release, dry_run=False)
+                outcome = await self._forgetting.forget(key, release, dry_run=False)
                 progress.effects += outcome.declaration.effects
                 progress.settings_remain = outcome.settings_remain
         return progress

@@ -20,7 +20,7 @@ from lab.haproxy import HaProxy
 from lab.nodes.scripted_routes import HOST, RoutingNode
 from lab.ports import ports_in_a_row
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
-from services.recovery.clients.nodes import GatewayClient, Haproxies
+from services.recovery.clients.gateway import GatewayClient, Haproxies
 from services.recovery.ports import RouterPort
 from services.recovery.settings import RecoverySettings
 from services.shared.group.record import Drain, unix_ms_of

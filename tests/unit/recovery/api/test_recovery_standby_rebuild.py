@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import cast
+from unittest.mock import Mock
 
 import pytest
 from primacy.recovery.v1 import cluster_pb2
 
 from services.recovery.api.cluster_server import ClusterServicer
-from services.recovery.controller.declarations import Declarations
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.rules.decision.standby_declarations import describe_rebuild, find_members_to_rebuild
@@ -45,4 +44,4 @@ async def test_an_operator_may_not_rebuild() -> None:
     set_caller(Caller("cert:ann", "", roles.Role.OPERATOR))
     request = cluster_pb2.SetStandbyRequest(cluster="shop", standby="dr", owner="ann", rebuild=True)
     with pytest.raises(RoleMissing, match="needs the role admin"):
-        await ClusterServicer(cast(Declarations, None)).SetStandby(request, None)
+        await ClusterServicer(Mock(), Mock()).SetStandby(request, None)

@@ -10,7 +10,7 @@ import pytest
 from lab.errors import MissingPrerequisite
 from lab.small_disk import small_disk
 from services.recovery.clients.host import HostChecks
-from services.recovery.clients.nodes import hook_problems
+from services.recovery.clients.node_files import hook_problems
 from services.recovery.core.model.hooks import NO_HOOKS, CallService, Hook, HookPoint, Hooks, PostEvent, RunProgram
 from services.recovery.settings import RecoverySettings
 from tests.support.company_network import web_proxy

@@ -151,7 +151,7 @@ async def test_start_takes_one_log_entry_and_few_decisions_for_each_cluster() ->
     async with running(node):
         await quiet(node)
         await monitor.refresh()
-        assert monitor.dry_run_count == 0, "a rehearsal would be repeated after the publication"
+        assert monitor.dry_runs.count == 0, "a rehearsal would be repeated after the publication"
         consensus.is_open.set()
         await eventually(lambda: len(consensus.primaries) == count, within=10)
         await quiet(node)

@@ -1,0 +1,164 @@
+"""Stops managing servers and clusters, and undoes the settings that rely on primacy."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
+from functools import partial
+from typing import Final, NamedTuple
+
+from services.recovery.controller.declarations.records import AGAIN_S, Outcome, Records
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.cluster.situation import instance_of
+from services.recovery.core.model.servers.record import RecordUpdate
+from services.recovery.core.procedures.changes.release import (
+    describe_option_file,
+    describe_remaining_settings,
+    undo_option_file_operations,
+    undo_settings_operations,
+)
+from services.recovery.core.rules.decision import declarations
+from services.recovery.core.rules.decision.declarations import Declaration
+from services.recovery.ports import Monitoring
+from services.shared.group.record import Pause
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.errors import (
+    InstanceUnknown,
+)
+from services.shared.topology.key import InstanceKey
+
+_RELEASE_PAUSE: Final = timedelta(minutes=1)
+
+
+class ReleaseTerms(NamedTuple):
+    """The options of a request to stop managing servers: the requester, and whether to undo primacy's settings."""
+
+    owner: str
+    undo_settings: bool = False
+
+
+class Released(NamedTuple):
+    """Messages on the settings that primacy made on servers that it stops managing, and whether any stay in force."""
+
+    effects: Sequence[str]
+    settings_remain: bool
+
+    def added_to(self, outcome: Outcome) -> Outcome:
+        declaration = replace(outcome.declaration, effects=(*outcome.declaration.effects, *self.effects))
+        return replace(outcome, declaration=declaration, settings_remain=self.settings_remain)
+
+
+class Forgetting:
+    """The requests to forget servers and clusters."""
+
+    def __init__(self, records: Records, monitoring: Monitoring) -> None:
+        self._records = records
+        self._node, self._state = records.app.node, records.app.node.state
+        self._monitoring = monitoring
+
+    async def forget(self, endpoint: InstanceKey, terms: ReleaseTerms, *, dry_run: bool) -> Outcome:
+        """Remove a server from its cluster's stored member list, if it is listed, and stop monitoring it."""
+        key, monitored = self._state.snapshot.known_as(endpoint), self._state.snapshot.at(endpoint)
+        cluster_id = self._records.cluster_of_member(key) or (monitored.cluster_id if monitored is not None else "")
+
+        released: Released | None = None  # A repeated attempt may no longer find the server.
+
+        async def attempt() -> Outcome:
+            nonlocal released
+            record, declaration = self._state.primaries.get(cluster_id), Declaration((f"{key} is no longer monitored",))
+            if (server := self._state.snapshot.at(key)) is not None and not server.reading.has_failed:
+                server = await self._node.executor.read(server)
+            if record is not None:
+                others = [other for other in self._state.snapshot.members(cluster_id) if other.key != key]
+                declaration = declarations.declare_server_forgotten(
+                    self._records.idle(record), [*others, server] if server else others, key
+                )
+            released = released or await self.release({key: bool(server and server.sources)}, terms, dry_run=dry_run)
+            if record is None:
+                if not (monitored is not None if dry_run else await self._monitoring.forget(key)):
+                    raise InstanceUnknown(str(endpoint))
+                return released.added_to(Outcome("", declaration))
+            if not dry_run:
+                await self._monitoring.forget(key)
+                await self._until_unmonitored({key})
+            return released.added_to(await self._records.apply(record, declaration, dry_run=dry_run))
+
+        return await self._records.confirmed(str(endpoint), attempt)
+
+    async def forget_cluster(self, cluster: str, terms: ReleaseTerms, *, dry_run: bool) -> Outcome:
+        """End the membership of all servers of a cluster, and stop monitoring them."""
+        cluster_id = self._records.cluster_id(cluster)
+        released = await self._records.repeating(partial(self._release_cluster, cluster_id, terms, dry_run=dry_run))
+
+        async def attempt() -> Outcome:
+            record = self._state.primaries.get(cluster_id)
+            keys = [server.key for server in self._state.snapshot.members(cluster_id)]
+            if record is not None:
+                self._records.idle(record)
+            if not dry_run:
+                await asyncio.gather(*map(self._monitoring.forget, keys))
+                await self._until_unmonitored(set(keys))
+            if record is None:
+                return Outcome("", Declaration(tuple(f"{key} is no longer monitored" for key in keys)))
+            return await self._records.apply(record, declarations.declare_cluster_forgotten(record), dry_run=dry_run)
+
+        return released.added_to(await self._records.repeating(attempt))
+
+    async def _release_cluster(self, cluster_id: str, terms: ReleaseTerms, *, dry_run: bool) -> Released:
+        """List primacy's settings on all members of a cluster, and undo them if `terms.undo_settings` is set.
+
+        Only primaries lose the persisted read-only setting. Before undoing, this method pauses automatic work on the
+        cluster for a minute, because primacy would otherwise restore the semi-synchronous settings. If the request is
+        interrupted, primacy restores them after that pause.
+        """
+        record, snapshot = self._state.primaries.get(cluster_id), self._state.snapshot
+        primary = snapshot.known_as(record.endpoint) if record and record.closure is None else None
+        members = sorted(snapshot.members(cluster_id), key=lambda server: server.key != primary)
+        if record is not None and terms.undo_settings and not dry_run:
+            for server in members:
+                self._node.policies.require(cluster_id, server.key)
+            if not self._records.idle(record).is_paused(end_time := utc_now() + _RELEASE_PAUSE):
+                pause = Pause.until(terms.owner, "the cluster is being forgotten", end_time)
+                await self._records.apply(record, Declaration((), RecordUpdate(pause=pause)), dry_run=False)
+        stays_read_only = {server.key: server.key != primary and not server.leads for server in members}
+        return await self.release(stays_read_only, terms, dry_run=dry_run)
+
+    async def release(
+        self, stays_read_only: Mapping[InstanceKey, bool], terms: ReleaseTerms, *, dry_run: bool
+    ) -> Released:
+        """List the server settings that rely on primacy, and undo them if `terms.undo_settings` is set.
+
+        Examples are a semi-synchronous wait without a timeout, and a persisted `read_only`.
+
+        Args:
+            stays_read_only: The servers, and whether each must still start read-only.
+
+        Raises:
+            ObserveOnly, ChangeRefused, DeclarationRefused: A server that responds was not changed.
+        """
+        effects, have_settings = list[str](), False
+        for key, read_only in stays_read_only.items():
+            server = instance_of(self._state.snapshot, key)
+            if key in self._state.snapshot.instances and not server.reading.has_failed:
+                server = await self._node.executor.read(server, settings=True)
+            cluster = self._node.cluster(server.cluster_id, self._state.snapshot)
+            if in_file := undo_option_file_operations(cluster, server, stays_read_only=read_only):
+                effects.append(describe_option_file(server, is_undone=terms.undo_settings))
+            if in_file or undo_settings_operations(server, stays_read_only=read_only):
+                have_settings = True
+                if terms.undo_settings and not dry_run:
+                    await self._records.change(
+                        ChangeRequest(ChangeKind.RELEASE_SERVER, key, read_only=read_only, owner=terms.owner)
+                    )
+            effects += describe_remaining_settings(server, stays_read_only=read_only, is_undone=terms.undo_settings)
+        return Released(effects, have_settings and not terms.undo_settings)
+
+    async def _until_unmonitored(self, keys: set[InstanceKey]) -> None:
+        """Wait up to 1 s until forgotten servers leave the topology, so that they are not recorded again."""
+        with suppress(TimeoutError):  # A replica that still names one as its source brings it back.
+            async with asyncio.timeout(1):
+                while not keys.isdisjoint(self._state.snapshot.instances):  # noqa: ASYNC110  The feed has no event.
+                    await asyncio.sleep(AGAIN_S)
