@@ -31,7 +31,7 @@ class Peer:
         identity: Its certificate; None without TLS.
         is_alias: Only `agent.toml` has this endpoint, so the group may know the node by another one.
         nodes: The members that it names; none while it has no leader.
-        check: Judges certificates as this node does; None if it has sent no keys, as 0.2.0 never does.
+        check: Judges certificates as this node does; None if it has sent no keys.
         is_obeyed: It has been confirmed as a member. That lasts until the connection ends, or the leader revokes it.
     """
 

@@ -20,6 +20,7 @@ from services.consensus.group_changes import GroupChanges
 from services.consensus.lease_holders import LeaseHolders, Readiness
 from services.consensus.pending import MemberChangeRefused, NotLeading
 from services.consensus.ports import WallClock
+from services.shared.group_version import MIN_GROUP_VERSION
 from services.shared.runtime.clock import until_tick_s
 from services.shared.runtime.errors import DomainError
 
@@ -128,7 +129,10 @@ class BackgroundTasks:
         version, now = newest_common_version(self._loop.view.configuration, spoken), self._loop.read_clock()
         if version != self._version_since[0]:
             self._version_since = version, now
-        if version > self._loop.machine.group.version and now - self._version_since[1] >= self._version_stable_ns:
+        is_stable = now - self._version_since[1] >= self._version_stable_ns
+        # The minimum is in use already. It is logged at once, so that a release that would misread the store stops.
+        version = max(version if is_stable else 0, MIN_GROUP_VERSION)
+        if version > self._loop.machine.group.logged_version:
             log.info("consensus.group_version_raised", extra={"group_version": version})
             await self._app.propose(RaiseGroupVersion(version))
 

@@ -29,7 +29,6 @@ from services.consensus.store_health import StoreStatistics, StoreWatch
 from services.consensus.tracing import CommandSpans, Trace
 from services.consensus.transport.forward import MethodTable
 from services.consensus.transport.grpc_transport import PeerTransport
-from services.consensus.transport.handshake import group_versions
 from services.shared.group_version import FIRST_GROUP_VERSION
 from services.shared.runtime.clock import boot_id, boottime_ns, wall_clock_ms
 from services.shared.runtime.errors import DomainError
@@ -118,7 +117,7 @@ class Node:
                 incarnation=stored.incarnation,
                 boot_id=boot_id(),
                 raft_endpoint=member.raft_endpoint,
-                group_version_min=FIRST_GROUP_VERSION,
+                group_version_min=FIRST_GROUP_VERSION,  # A node of 0.3.0 with an empty store asks for it.
                 group_version_max=settings.max_group_version,
             ),
             stored.group_id,
@@ -217,7 +216,7 @@ class Node:
     def _peer_infos(self) -> Mapping[int, PeerInfo]:
         """Return what each member reported in its newest handshake."""
         hellos = self._transport.handshake.introductions.items()
-        infos = {member_id: PeerInfo(hello.incarnation, group_versions(hello)[1]) for member_id, hello in hellos}
+        infos = {member_id: PeerInfo(hello.incarnation, hello.group_version_max) for member_id, hello in hellos}
         return {**infos, self.app.identity.member_id: PeerInfo(self._incarnation, self.app.max_group_version)}
 
     def _report(self, report: Report) -> None:

@@ -21,7 +21,7 @@ from services.consensus.core.raft.model import (
     RaftMember,
     configuration_of,
 )
-from services.shared.group_version import FIRST_GROUP_VERSION, MAX_GROUP_VERSION
+from services.shared.group_version import MAX_GROUP_VERSION, MIN_GROUP_VERSION
 from services.shared.runtime.config.configuration import Internal
 from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.config.settings import (
@@ -151,7 +151,7 @@ class ConsensusSettings(ServiceSettings):
     version_stable: Internal[Duration] = timedelta(minutes=10)
     """How long all voters must support a newer group version before the leader activates it automatically; until
     then, a release can be rolled back."""
-    max_group_version: Internal[int] = Field(default=MAX_GROUP_VERSION, ge=FIRST_GROUP_VERSION)
+    max_group_version: Internal[int] = Field(default=MAX_GROUP_VERSION, ge=MIN_GROUP_VERSION)
     """Newest group version that this member claims to support. Only for tests of upgrades."""
     trace_file: Internal[Path | None] = None
     """Append the inputs and outputs of the core to this file, for the offline check of the invariants. Only for

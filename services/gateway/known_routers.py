@@ -11,7 +11,6 @@ from primacy.consensus.v1 import state_pb2, state_pb2_grpc
 
 from services.gateway.directory import DirectoryFollower
 from services.gateway.routers import Routers
-from services.shared.group_version import GroupVersion
 from services.shared.runtime.rpc.grpc_client import end_if_cancelled
 from services.shared.runtime.system import new_uuid
 
@@ -26,7 +25,7 @@ async def store_routers(routers: Routers, directory: DirectoryFollower, consensu
     state = state_pb2_grpc.StateServiceStub(consensus)
     while True:
         await asyncio.sleep(_INTERVAL_S)
-        if directory.problem or directory.registry.group_version < GroupVersion.V0_3:
+        if directory.problem:
             continue
         for router, item in routers.unsaved():
             request = state_pb2.SetKnownRouterRequest(request_id=str(new_uuid()), owner="gateway", known_router=item)

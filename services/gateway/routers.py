@@ -475,7 +475,7 @@ def _unreachable(router: str, error: str) -> Condition:
 
 def _unchecked(router: str, replica: str) -> Condition:
     """Return the note on a check that is not repeated. It is no alarm, because nothing suggests a problem."""
-    advice = "repeat the check with a dry run of a switchover; if its files are from 0.1.0, generate them again"
+    advice = "repeat the check with a dry run of a switchover"
     return Condition(
         type=Condition.TYPE_FAILOVER_READY,
         status=Condition.STATUS_UNKNOWN,

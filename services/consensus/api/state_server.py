@@ -21,7 +21,6 @@ from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.registry import Item, Registry
 from services.consensus.core.state.trust import key_refusal, revocations_of
 from services.consensus.member_trust import MemberTrust
-from services.shared.group_version import GroupVersion
 from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.system import new_uuid
 
@@ -55,11 +54,9 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
         return pb.SetDurabilityStateResponse(durability_state=item.value)
 
     async def SetKnownRouter(self, request: pb.SetKnownRouterRequest, context: Any) -> pb.SetKnownRouterResponse:
-        GroupVersion.V0_3.require(self._app.loop.machine.group.version, "storing a router")
         return pb.SetKnownRouterResponse(known_router=(await self._registry.put(KINDS["known_router"], request)).value)
 
     async def SetKnownAgent(self, request: pb.SetKnownAgentRequest, context: Any) -> pb.SetKnownAgentResponse:
-        GroupVersion.V0_3.require(self._app.loop.machine.group.version, "storing an agent")
         return pb.SetKnownAgentResponse(known_agent=(await self._registry.put(KINDS["known_agent"], request)).value)
 
     async def CreateJoinToken(self, request: pb.CreateJoinTokenRequest, context: Any) -> pb.CreateJoinTokenResponse:

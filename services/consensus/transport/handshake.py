@@ -15,7 +15,7 @@ from typing import Final
 from primacy.consensus.v1 import raft_pb2 as pb
 
 from services.consensus.core.raft.model import NO_MEMBER, NO_MEMBERS, Configuration, RaftMember
-from services.shared.group_version import FIRST_GROUP_VERSION
+from services.shared.group_version import MIN_GROUP_VERSION
 from services.shared.runtime.errors import DomainError
 
 PROTOCOL: Final = 1
@@ -60,7 +60,7 @@ class KnownGroup:
     newest_index: int = 0
     committed: Configuration = NO_MEMBERS
     committed_index: int = 0
-    group_version: int = FIRST_GROUP_VERSION
+    group_version: int = MIN_GROUP_VERSION
     leader: int = NO_MEMBER
 
     @property
@@ -83,11 +83,6 @@ class KnownGroup:
             return False
         known = member_id in self.newest.ids or member_id in self.committed.ids
         return not known and its_index <= self.committed_index
-
-
-def group_versions(hello: pb.Hello) -> tuple[int, int]:
-    """Return the oldest and the newest group version that a member supports."""
-    return hello.group_version_min or FIRST_GROUP_VERSION, hello.group_version_max or FIRST_GROUP_VERSION
 
 
 class Handshake:
@@ -201,8 +196,10 @@ class Handshake:
             )
 
     def _check_versions(self, hello: pb.Hello) -> None:
-        oldest, newest = group_versions(hello)
+        oldest, newest = hello.group_version_min, hello.group_version_max
         spoken = self._view().group_version
         if not oldest <= spoken <= newest:
             problem = f"the group uses version {spoken}, but member {hello.member_id} supports only {oldest}..{newest}"
+            if newest < MIN_GROUP_VERSION:
+                problem += ": it runs primacy 0.2.0 or older; upgrade it"
             raise VersionMismatch(problem, spoken)

@@ -245,9 +245,6 @@ def finding_lines(finding: analysis_pb2.Finding, now: datetime) -> list[Line]:
 
 
 def _severity(finding: analysis_pb2.Finding) -> list[Cell]:
-    """Return the severity; nothing for a node of an earlier version, which does not report it."""
-    if not finding.severity:
-        return []
     word = enum_code(analysis_pb2.Severity, finding.severity)
     mark = {analysis_pb2.SEVERITY_CRITICAL: bad, analysis_pb2.SEVERITY_WARNING: warn}.get(finding.severity, dim)
     return [mark(word), " "]

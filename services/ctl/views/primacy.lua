@@ -421,7 +421,6 @@ local function watch_primary(cluster)
             local problem = why_unreachable(cluster.primary, endpoint, "", cluster)
             if problem and REJECTS_HOST[problem:match("^error (%d+)")] then
                 for _, gateway in ipairs(gateways) do
-                    -- A gateway of 0.2.0 takes this for the answer to an unknown question.
                     with_socket(request, gateway, "/routes/" .. cluster.name .. "?answer=0&rejected=1")
                 end
             end

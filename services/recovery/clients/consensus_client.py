@@ -136,11 +136,7 @@ class ConsensusClient:
             drain=duration_to_proto(get_client_wait(recovery, steps)),
             notes=members_to_proto(notes),
         )
-        response = await _call(recovery, self.records.RecordStep(request, **_within()))
-        if response.step_count != len(records):  # The member has an older version: an intent would be missing.
-            raise JournalUnavailable(
-                "consensus stored only one of several steps; upgrade all members to the same version"
-            )
+        await _call(recovery, self.records.RecordStep(request, **_within()))
 
     async def close(self, recovery: Recovery, notes: Sequence[MemberRecord] = ()) -> JournalRecord:
         request = journal_pb2.CloseRecoveryRequest(

@@ -11,7 +11,6 @@ from primacy.consensus.v1.registry_pb2 import KnownAgent
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.ports import JournalRefused, JournalUnavailable
-from services.shared.group_version import GroupVersion
 from services.shared.runtime.clock import until_tick_s, utc_now
 from services.shared.topology.convert import key_to_proto
 
@@ -23,7 +22,7 @@ async def store_agents(node: RecoveryNode, store: Callable[[KnownAgent], Awaitab
     state = node.state
     while True:
         await asyncio.sleep(until_tick_s(_INTERVAL_S))
-        if not state.leadership.local or state.registry.group_version < GroupVersion.V0_3:
+        if not state.leadership.local:
             continue
         with suppress(JournalRefused, JournalUnavailable):
             for key, report in node.agents.reports().items():

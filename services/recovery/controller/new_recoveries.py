@@ -16,7 +16,6 @@ from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.outage import estimate_failure_time
 from services.recovery.core.rules.decision.decision import Action, Row
-from services.shared.group_version import GroupVersion
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid
 from services.shared.runtime.telemetry.trace_context import running_span
@@ -113,7 +112,7 @@ def requested_change(node: RecoveryNode, plan: ChangePlan, request: ChangeReques
         started_by=request.owner or "operator",
         cluster_alias=cluster.alias if cluster is not None else "",
         change=plan,
-        is_routine=plan.kind is ChangeKind.PURGE_BINARY_LOGS and node.state.registry.group_version >= GroupVersion.V0_3,
+        is_routine=plan.kind is ChangeKind.PURGE_BINARY_LOGS,
     )
 
 

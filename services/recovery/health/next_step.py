@@ -16,7 +16,6 @@ from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.servers.option_files import advise_rolling_restart
 from services.recovery.core.procedures.safety.startup_options import get_writable_option_file
 from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
-from services.shared.group_version import GroupVersion
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Mode
 
@@ -37,7 +36,7 @@ class Installation:
 def advise_next_step(health: pb.ClusterHealth, situation: Situation, installation: Installation) -> Advice:
     """Return the next step, with the policy that hides it as the alternative. `situation` describes the primary."""
     cluster, policy = situation.cluster, situation.policy
-    is_wanted = policy.next_steps and policy.mode is Mode.ACT and cluster.group_version >= GroupVersion.V0_3
+    is_wanted = policy.next_steps and policy.mode is Mode.ACT
     is_managed = cluster.record is not None and len(situation.servers) > 1 and situation.primary.group is None
     is_excused = any(condition.accepted for condition in health.conditions) or health.HasField("closure")
     has_work = cluster.drained or health.planned_work.roll.remaining or health.HasField("pause")

@@ -58,7 +58,7 @@ def find_cut_off(own_reach: Reach, peers: Iterable[NodeReport]) -> CutOff | None
     """Return the first peer that reads all of this node's clusters and more, with those extra clusters; else None."""
     unread = frozenset(own_reach.unread_cluster_ids)
     for peer in peers:
-        if peer.has_readings and peer.reach.reads_servers:  # Nodes of 0.2.0 do not report it.
+        if peer.has_readings and peer.reach.reads_servers:
             if not own_reach.reads_servers:
                 return CutOff(peer.node)
             if unread > set(peer.reach.unread_cluster_ids):

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from primacy.consensus.v1 import registry_pb2 as pb
 
-from services.shared.group_version import FIRST_GROUP_VERSION
+from services.shared.group_version import MIN_GROUP_VERSION
 from services.shared.runtime.clock import to_wall
 from services.shared.topology.convert import key_from_proto, rule_from_proto
 from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
@@ -85,7 +85,7 @@ class Registry:
     routers: Mapping[str, pb.KnownRouter] = field(default_factory=dict)
     agents: Mapping[InstanceKey, pb.KnownAgent] = field(default_factory=dict)
     policy_revision: int = 0
-    group_version: int = FIRST_GROUP_VERSION
+    group_version: int = MIN_GROUP_VERSION
 
     def is_changed_by(self, message: pb.WatchRegistryResponse) -> bool:
         """Return whether a message has a newer group version, or items of a kind that is kept here."""

@@ -74,7 +74,7 @@ MIN_LENIENT_TIMEOUT: Final = timedelta(seconds=2)
 deadlines of probes and periods of heartbeats are made for it."""
 
 
-def _field(default: Any, summary: str, option: str = "", *, since: GroupVersion = GroupVersion.V0_1) -> Any:
+def _field(default: Any, summary: str, option: str = "", *, since: GroupVersion = GroupVersion.V0_3) -> Any:
     """Declare a field with the help of its command-line option, and the option's name if that differs.
 
     The field can be set from group version `since` on: a leader of an earlier release would ignore it.
@@ -96,9 +96,7 @@ class Policy:
 
     mode: Mode = _field(Mode.ACT, "What automatic recovery may do.")
     durability: Durability | None = _field(None, "How commits are protected; strict unless this or --loss is set.")
-    degrade_after: timedelta | None = _field(
-        None, "If strict: commit without a replica after this long; 0 = never.", since=GroupVersion.V0_2
-    )
+    degrade_after: timedelta | None = _field(None, "If strict: commit without a replica after this long; 0 = never.")
     loss_rule: LossRule = _field(
         LossRule.AVAILABILITY_FIRST, "How much a failover may lose, unless durability is strict.", "loss"
     )
@@ -129,7 +127,7 @@ class Policy:
     reopen_restarted_primary: bool = _field(True, "Make a primary writable that is read-only after a restart.")
     start_stopped_replication: bool = _field(True, "Start replication that has stopped for a transient reason.")
     repair_intermediates: bool = _field(
-        False, "In mode `advise`, still move the replicas of a dead intermediate primary.", since=GroupVersion.V0_3
+        False, "In mode `advise`, still move the replicas of a dead intermediate primary."
     )
     rejoin_automatically: bool = _field(True, "Attach servers that a failover left behind, if nothing is lost by it.")
     rebuild_automatically: bool = _field(False, "Export and replace the data of those that cannot be attached.")
@@ -141,14 +139,10 @@ class Policy:
     verify_interval: timedelta | None = _field(None, "Compare the rows of each replica this often; 0 = never.")
     verify_ignore_tables: tuple[str, ...] = _field((), "Do not compare these tables: DB.TABLE, in which `*` matches.")
     purge_logs_older_than: timedelta | None = _field(
-        None, "When a disk runs low, purge unneeded binary logs of this age; 0 = not set.", since=GroupVersion.V0_3
+        None, "When a disk runs low, purge unneeded binary logs of this age; 0 = not set."
     )
-    max_log_size: int | None = _field(
-        None, "Also purge them when those of a server exceed this size; 0 = no limit.", since=GroupVersion.V0_3
-    )
-    next_steps: bool = _field(
-        True, "Let `status` name the next step until the cluster is protected and routed.", since=GroupVersion.V0_3
-    )
+    max_log_size: int | None = _field(None, "Also purge them when those of a server exceed this size; 0 = no limit.")
+    next_steps: bool = _field(True, "Let `status` name the next step until the cluster is protected and routed.")
 
     sources: Mapping[str, pb.Policy] = field(default_factory=dict, compare=False, repr=False)
     is_shared_backend: bool = False
@@ -254,8 +248,6 @@ def require_supported(stored: pb.Policy, group_version: int) -> None:
     """Raise `UpgradeUnfinished` if a policy sets a field that needs a newer group version."""
     for name in values_of(stored):
         FIELDS[name].metadata["since"].require(group_version, f"the policy field `{name}`")
-    if has_strict_timeout(stored):  # An earlier release would also apply it to a degraded cluster.
-        GroupVersion.V0_3.require(group_version, "a failure timeout below 2 s")
 
 
 def has_strict_timeout(stored: pb.Policy) -> bool:

@@ -15,6 +15,7 @@ from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRe
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.execute.accounts import Credentials
+from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.registry.items import Registry
 from services.shared.topology.identity import mariadb_server_uuid
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
@@ -37,7 +38,7 @@ class ChangeWorld:
         self.node_state.leadership = ConsensusLeader("node1", "n1:14053", local=True)
         self.node_state.change_findings((), (), first=True)
         self.node_state.change_records((), first=True)
-        self.node_state.change_registry(Registry(), complete=True)
+        self.node_state.change_registry(Registry(group_version=MAX_GROUP_VERSION), complete=True)
 
     async def look(self) -> None:
         """Let discovery tell how the topology is now."""

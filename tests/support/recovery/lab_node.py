@@ -14,6 +14,7 @@ from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.ports import SideEffectHandlers
+from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.runtime.clock import utc_now
@@ -54,7 +55,7 @@ class LabNode:
         self.node_state.change_findings((), (), first=True)
         self.node_state.change_records((), first=True)
         self.node_state.change_primaries((), first=True)
-        self.node_state.change_registry(Registry(), complete=True)
+        self.node_state.change_registry(Registry(group_version=MAX_GROUP_VERSION), complete=True)
 
     @asynccontextmanager
     async def acting(self) -> AsyncIterator[None]:

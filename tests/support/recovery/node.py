@@ -21,6 +21,7 @@ from services.recovery.core.model.recovery import InterruptedStep, JournalRecord
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.ports import SideEffectHandlers
+from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy
 from services.shared.runtime.clock import utc_now
@@ -101,7 +102,7 @@ class Node:
         self.node_state.change_findings((), (), first=True)
         self.node_state.change_records((), first=True)
         self.node_state.change_primaries((), first=True)
-        self.node_state.change_registry(Registry(), complete=True)
+        self.node_state.change_registry(Registry(group_version=MAX_GROUP_VERSION), complete=True)
 
     async def _refresh(self, endpoint: InstanceKey) -> Instance | None:
         if not self.answers_refresh:

@@ -10,7 +10,7 @@ from services.consensus.core.errors import VersionNotSupported
 from services.consensus.core.raft.events import MemberChange, PromoteMember, UpdateMember
 from services.consensus.core.raft.model import Configuration, MemberKind
 from services.consensus.core.state.rows import GROUP_VERSIONS, Change, Row, put
-from services.shared.group_version import FIRST_GROUP_VERSION
+from services.shared.group_version import FIRST_GROUP_VERSION, MIN_GROUP_VERSION
 from services.shared.runtime.errors import DomainError
 
 _ONLY: Final = 1
@@ -20,24 +20,30 @@ class GroupTable:
     """The version that the group has agreed on.
 
     Attributes:
-        version: Active group version. Commands that need a newer one are not proposed, and stop a member that reads one
-            (A3).
+        logged_version: The version that the log has activated. Only this one is stored and compared with an entry that
+            raises it, so that an old log, which goes from 1 to 2 to 3, gives the same rows and digests as before.
     """
 
     def __init__(self, rows: Mapping[str, Iterable[Any]]) -> None:
-        self.version = max((version for _, version, _ in rows.get(GROUP_VERSIONS, ())), default=FIRST_GROUP_VERSION)
-        self._version_index = max((index for _, _, index in rows.get(GROUP_VERSIONS, ())), default=0)
+        stored = max(rows.get(GROUP_VERSIONS, ()), default=(_ONLY, FIRST_GROUP_VERSION, 0))
+        self.logged_version: int = stored[1]
+        self._version_index: int = stored[2]
+
+    @property
+    def version(self) -> int:
+        """Active version. Commands that need a newer one are not proposed, and stop a member that reads one (A3)."""
+        return max(self.logged_version, MIN_GROUP_VERSION)
 
     def rows(self) -> dict[str, Sequence[Row]]:
-        return {GROUP_VERSIONS: ((_ONLY, self.version, self._version_index),) if self._version_index else ()}
+        return {GROUP_VERSIONS: ((_ONLY, self.logged_version, self._version_index),) if self._version_index else ()}
 
     def raise_version(self, index: int, version: int) -> tuple[tuple[Change, ...], int | DomainError]:
         """Activate a newer version, which cannot be undone; return the active version."""
-        if version == self.version:
+        if version == self.logged_version:
             return (), version
-        if version < self.version:
-            return (), VersionNotSupported(version, newest=self.version, present=self.version)
-        self.version, self._version_index = version, index
+        if version < self.logged_version:
+            return (), VersionNotSupported(version, newest=self.logged_version, present=self.logged_version)
+        self.logged_version, self._version_index = version, index
         return (put(GROUP_VERSIONS, (_ONLY, version, index)),), version
 
 

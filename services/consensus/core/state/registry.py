@@ -31,7 +31,7 @@ from services.consensus.core.errors import (
 from services.consensus.core.state.commands import ItemMask, PutItem, RegisterRecovery, RegistryCommand, RemoveItem
 from services.consensus.core.state.encoded_fields import fields_by_number
 from services.consensus.core.state.rows import ITEMS, REVISIONS, Change, ChangeIndex, Row, RowsOf, delete, put
-from services.shared.group_version import FIRST_GROUP_VERSION, GroupVersion
+from services.shared.group_version import MIN_GROUP_VERSION, GroupVersion
 from services.shared.mapping import milliseconds_to_time
 from services.shared.mysql.pins import extends
 from services.shared.registry import items as shared
@@ -238,7 +238,7 @@ class Registry:
     """
 
     def __init__(
-        self, rows: Mapping[str, Iterable[Any]], group_version: Callable[[], int] = lambda: FIRST_GROUP_VERSION
+        self, rows: Mapping[str, Iterable[Any]], group_version: Callable[[], int] = lambda: MIN_GROUP_VERSION
     ) -> None:
         self._group_version = group_version
         self._items: dict[str, dict[str, Item]] = defaultdict(dict)

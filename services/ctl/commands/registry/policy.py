@@ -14,7 +14,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
 from services.ctl.arguments import FullPlanOption, names_instance, parse_endpoint, parse_optional_span
-from services.ctl.client import GET_STATUS, RECOVERY, REGISTRY
+from services.ctl.client import RECOVERY, REGISTRY
 from services.ctl.commands.registry.durability import (
     await_durability,
     degradation_price,
@@ -38,19 +38,16 @@ from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, continues
 from services.ctl.text import line, wrapped
 from services.ctl.views.registry import planned_policy_line, standing_lines, written_line
-from services.shared.group_version import FIRST_GROUP_VERSION
 from services.shared.registry.policy import (
     FIELDS,
     SIZES,
     Durability,
     Policy,
     option_name,
-    require_supported,
     stored_policy,
     value_text,
 )
 from services.shared.runtime.config.values import parse_duration, parse_size
-from services.shared.runtime.errors import UpgradeUnfinished
 
 ScopeArgument = Annotated[
     str, typer.Argument(metavar="SCOPE", help="fleet, a cluster (its name or id), or HOST:PORT for one server.")
@@ -159,11 +156,6 @@ async def set_policy(
         policy=stored_policy(**values), expire_after=parse_optional_span(span), force=force, **by.fields
     )
     request.update_mask.paths.extend(["*"] if replace else [*values, "expire_after"])
-    if any(FIELDS[name].metadata["since"] > FIRST_GROUP_VERSION for name in values):
-        try:  # A leader of an earlier release does not know the field, so it could not give the reason.
-            require_supported(request.policy, (await session.suite.first(GET_STATUS)).group_version)
-        except UpgradeUnfinished as unfinished:
-            raise CtlError(str(unfinished), Exit.REFUSED, "UPGRADE_UNFINISHED") from None
     await set_subject(session.suite, request, scope)
     if "durability" in values:
         await _set_durability(session, request, scope, values["durability"], only_plan=plan, full=full)

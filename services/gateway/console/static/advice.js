@@ -51,15 +51,12 @@ function button({ method, body, command, givesUp }) {
   return label && h('button', { type: 'button', class: givesUp ? 'advised gives-up' : 'advised', title, onclick: action }, shorten(label));
 }
 
-/** Nodes of 0.1.0 send no text for a step. */
-const stepsOf = ({ steps = [], text }) => (steps.every((step) => step.text) ? steps : [{ text }]);
-
 const optionView = (option, index) =>
   h(
     'div',
     { key: index, class: 'option' },
     (option.condition || index > 0) && h('p', null, prose(option.condition ? `If ${option.condition}:` : 'Or:')),
-    h('ol', null, stepsOf(option).map(({ text, request }) => h('li', null, h('p', null, prose(capitalised(text))), request && button(request)))),
+    h('ol', null, (option.steps ?? []).map(({ text, request }) => h('li', null, h('p', null, prose(capitalised(text))), request && button(request)))),
   );
 
 /** Return options as alternatives of each other. */

@@ -326,7 +326,7 @@ class ResetPersisted(Operation, frozen=True, tag="ResetPersisted"):
 class WriteOptionFile(Operation, frozen=True, tag="WriteOptionFile"):
     """MariaDB: the agent replaces the content of primacy's option file; the running server is not changed.
 
-    No SQL is sent, so `sql` returns the lines of the file. The operation needs group version `V0_3`.
+    No SQL is sent, so `sql` returns the lines of the file.
     """
 
     options: dict[str, str]
@@ -814,10 +814,7 @@ class SetChannelTimers(Operation, frozen=True, tag="SetChannelTimers"):
 
 
 class SetNetTimeout(Operation, frozen=True, tag="SetNetTimeout"):
-    """Sets how long IO threads wait for their source; a thread keeps the value with which it began to connect.
-
-    It is never part of a stored step, which 0.2.0 could not read.
-    """
+    """Sets how long IO threads wait for their source; a thread keeps the value with which it began to connect."""
 
     timeout: timedelta
 

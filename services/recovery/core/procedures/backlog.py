@@ -18,7 +18,6 @@ from services.recovery.core.model.steps.applier import ApplierCommand, SlowAppli
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.configure import relax_flushing_step, restore_flushing_step
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.shared.group_version import GroupVersion
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_process
 
@@ -47,7 +46,7 @@ def _may_relax_flushing(run: Run, key: InstanceKey) -> bool:
 
     A writable server or a source may not: a crash could lose transactions that its clients or replicas have seen.
     """
-    is_recordable = run.cluster.group_version >= GroupVersion.V0_2 and run.cluster.record_at(key) is not None
+    is_recordable = run.cluster.record_at(key) is not None
     is_source = any(replica.key != run.recovery.failed for replica in run.snapshot.direct_replicas(key))
     return is_recordable and run.server(key).read_only is True and not (is_source or key in run.recovery.maybe_promoted)
 

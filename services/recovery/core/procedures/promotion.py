@@ -638,7 +638,7 @@ def _needs_commit_time_match(run: Run, replica: Instance) -> bool:
     is_behind = (
         promotion_position is not None and replica_position is not None and promotion_position.follows(replica_position)
     )
-    return is_behind and not why_cannot_match(replica, run.successor, run.cluster.group_version)
+    return is_behind and not why_cannot_match(replica, run.successor)
 
 
 def _build_repoint_command(run: Run, key: InstanceKey, promoted_primary: Instance) -> RepointCommand:

@@ -160,7 +160,7 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
     if server.group is not None:
         return PlanRefusal.NOT_SUPPORTED, f"{server.key} is a member of a group, which provides its data"
     lacks_gtids = not server.has_flavor_of(primary) or server.allows_anonymous or primary.allows_anonymous
-    if lacks_gtids and (match_refusal := why_cannot_match(server, primary, situation.cluster.group_version)):
+    if lacks_gtids and (match_refusal := why_cannot_match(server, primary)):
         reason = f"{server.key} and {primary.key} have no comparable GTIDs, and {match_refusal}: attach it by hand"
         return PlanRefusal.NOT_SUPPORTED, reason
     if not situation.cluster.is_comparable(primary):
@@ -189,7 +189,7 @@ def why_data_differs(server: Instance, primary: Instance, situation: Situation) 
         drift = drift_text(situation.cluster.drift_of(server), server.key)
         return PlanRefusal.QUARANTINED, f"{drift}; {remedy}, after a backup"
     match compare(server, situation.with_waiting_commits(primary, server)):
-        case Unknown(why) if why_cannot_match(server, primary, situation.cluster.group_version):
+        case Unknown(why) if why_cannot_match(server, primary):
             reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"
             return PlanRefusal.QUARANTINED, f"{reason} ({why}): {remedy}"
         case Has(extra) if not situation.without_imports(extra):

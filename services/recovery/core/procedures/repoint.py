@@ -109,7 +109,7 @@ def plan_move_by_position(
 
 def can_match_commit_times(cluster: Cluster, replica: Instance, channel: ReplicationChannel, target: Instance) -> bool:
     """Return whether a channel uses file and offset, and may get its position at another source by commit times."""
-    return not channel.gtid_positioning and not why_cannot_match(replica, target, cluster.group_version)
+    return not channel.gtid_positioning and not why_cannot_match(replica, target)
 
 
 def plan_move_by_commit_times(

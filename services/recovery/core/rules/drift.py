@@ -24,8 +24,6 @@ def update_drift(inputs: DecisionInput) -> DecisionInput:
     Drift comes from the member's own probe, from a source with drift, or from the promotion of a server with drift.
     """
     inputs = _with_new_drift(inputs)
-    if not inputs.cluster.records_skip_traces:
-        return inputs
     return inputs.with_members([with_skip_trace(member.record, member.reading) for member in inputs.cluster.members])
 
 

@@ -10,9 +10,9 @@ import pytest
 from primacy.consensus.v1 import raft_pb2 as pb
 
 from services.consensus.core.raft.model import NO_MEMBERS, RaftMember, configuration_of
-from services.consensus.transport.handshake import Handshake, KnownGroup, MemberRemoved, PeerRefused, group_versions
+from services.consensus.transport.handshake import Handshake, KnownGroup, MemberRemoved, PeerRefused
 
-MYSELF = pb.Hello(member_id=1, incarnation="i1", raft_endpoint="n1:14055", group_version_min=1, group_version_max=2)
+MYSELF = pb.Hello(member_id=1, incarnation="i1", raft_endpoint="n1:14055", group_version_min=1, group_version_max=4)
 GROUP = configuration_of((RaftMember(1, name="node1"), RaftMember(2, "i2", name="node2"), RaftMember(3, name="node3")))
 VIEW = KnownGroup(4, GROUP, 7, GROUP, 7)
 LED = replace(VIEW, leader=2)
@@ -33,7 +33,7 @@ def hello(**change: Any) -> pb.Hello:
         "incarnation": "i2",
         "configuration_index": 7,
         "group_version_min": 1,
-        "group_version_max": 1,
+        "group_version_max": 3,
         "raft_endpoint": "n2:14055",
     }
     return pb.Hello(**{**facts, **change})
@@ -44,14 +44,13 @@ def test_member_is_let_in_and_remembered() -> None:
     assert handshake.check(hello(), None).member_id == 2
     assert handshake.check(hello(), frozenset({"node2", "other"})).member_id == 2
     assert handshake.introductions[2].incarnation == "i2"
-    assert group_versions(handshake.introductions[2]) == (1, 1)
 
 
 def test_own_hello_says_what_this_member_is() -> None:
     handshake, _ = greeting_of(VIEW)
     made = handshake.make(2, pb.Hello.STREAM_KIND_DATA)
     assert (made.group_id, made.member_id, made.to_member_id, made.incarnation) == ("g", 1, 2, "i1")
-    assert (made.configuration_index, made.group_version_min, made.group_version_max) == (7, 1, 2)
+    assert (made.configuration_index, made.group_version_min, made.group_version_max) == (7, 1, 4)
     assert (made.raft_endpoint, made.stream_kind) == ("n1:14055", pb.Hello.STREAM_KIND_DATA)
 
 
@@ -76,7 +75,9 @@ def test_own_hello_says_what_this_member_is() -> None:
             id="claims-to-lead",
         ),
         pytest.param({"incarnation": "i9"}, None, "had store i2, not i9", id="lost-its-store"),
-        pytest.param({"group_version_max": 3, "group_version_min": 2}, None, "uses version 1", id="versions"),
+        pytest.param({"group_version_max": 5, "group_version_min": 4}, None, "uses version 3", id="versions"),
+        pytest.param({"group_version_max": 2}, None, "0.2.0 or older; upgrade it", id="0.2.0"),
+        pytest.param({"group_version_max": 1}, None, "0.2.0 or older; upgrade it", id="0.1.0"),
     ],
 )
 def test_stranger_is_refused_with_a_reason(change: dict[str, Any], names: frozenset[str] | None, says: str) -> None:
@@ -87,8 +88,8 @@ def test_stranger_is_refused_with_a_reason(change: dict[str, Any], names: frozen
 
 
 def test_member_that_cannot_speak_the_groups_version_is_refused() -> None:
-    handshake, _ = greeting_of(replace(VIEW, group_version=2))
-    with pytest.raises(PeerRefused, match="uses version 2"):
+    handshake, _ = greeting_of(replace(VIEW, group_version=4))
+    with pytest.raises(PeerRefused, match="uses version 4"):
         handshake.check(hello(), None)
 
 

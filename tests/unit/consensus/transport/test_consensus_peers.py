@@ -105,7 +105,12 @@ class End:
         self.server = grpc.aio.server(interceptors=(ErrorInterceptor("consensus", ERRORS),))
         self.port = self.server.add_insecure_port(f"127.0.0.1:{port}")
         self.endpoint = f"127.0.0.1:{self.port}"
-        myself = pb.Hello(member_id=self.member_id, incarnation=f"store{self.member_id}", raft_endpoint=self.endpoint)
+        myself = pb.Hello(
+            member_id=self.member_id,
+            incarnation=f"store{self.member_id}",
+            raft_endpoint=self.endpoint,
+            group_version_max=3,
+        )
         self.handshake = Handshake(myself, "g", lambda: self.view, lambda _: None)
         self.peers = Peers(
             self.member_id,
@@ -288,9 +293,9 @@ async def test_older_release_learns_which_version_the_group_speaks(ends: tuple[E
     """It may not have applied the version, and will not before it is upgraded."""
     one, two, _ = ends
     both = group_of(one, two)
-    one.view = KnownGroup(4, both, 1, both, 1, group_version=2)
+    one.view = KnownGroup(4, both, 1, both, 1, group_version=4)
     two.follow(both, 1)
-    await eventually(lambda: two.refusal_of(1).group_version == 2, within=5)
+    await eventually(lambda: two.refusal_of(1).group_version == 4, within=5)
 
 
 async def test_broken_stream_is_reported_and_opened_again(ends: tuple[End, ...]) -> None:

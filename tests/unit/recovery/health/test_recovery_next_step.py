@@ -12,7 +12,6 @@ from primacy.recovery.v1 import health_pb2 as pb
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.health.next_step import Installation, advise_next_step
-from services.shared.group_version import GroupVersion
 from services.shared.registry.policy import Durability, Mode, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -74,11 +73,10 @@ def test_chosen_durability_is_not_questioned(durability: Durability) -> None:
         {"policy": Policy(mode=Mode.ADVISE)},
         {"policy": Policy(mode=Mode.OBSERVE)},
         {"policy": Policy(next_steps=False)},
-        {"group_version": GroupVersion.V0_2},
         {"health": pb.ClusterHealth(verdict=pb.VERDICT_WARNING)},
         {"health": pb.ClusterHealth(verdict=pb.VERDICT_HEALTHY, conditions=[Condition(accepted="downtime by ann")])},
     ],
-    ids=["advise", "observe", "hidden", "during an upgrade", "with a problem", "in a downtime"],
+    ids=["advise", "observe", "hidden", "with a problem", "in a downtime"],
 )
 def test_cluster_gets_no_step(facts: dict[str, Any]) -> None:
     assert step_of(installation=UNROUTED, **facts) == ""

@@ -23,7 +23,7 @@ def without(*cluster_ids: str) -> Reach:
         pytest.param(without("a"), without("a"), None, id="a cluster is down"),
         pytest.param(NOTHING, NOTHING, None, id="all servers are down"),
         pytest.param(without("a"), without("b"), None, id="each reads what the other does not"),
-        pytest.param(NOTHING, None, None, id="a peer of an earlier release"),
+        pytest.param(NOTHING, None, None, id="a peer without a report"),
     ],
 )
 def test_node_is_cut_off_only_if_a_peer_reads_more(own: Reach, of_peer: Reach | None, expected: CutOff | None) -> None:

@@ -290,14 +290,6 @@ class Cluster:
         return merged(*drifts, *detect_local_write_drift(server, record.role, primary))
 
     @property
-    def records_skip_traces(self) -> bool:
-        """Whether all primacy nodes support recording the last sign that a replica has skipped a transaction.
-
-        Without that record, each probe would report the same sign as a new skip.
-        """
-        return self.group_version >= GroupVersion.V0_2
-
-    @property
     def records_starts(self) -> bool:
         """Whether the record keeps how MariaDB members start. Only strict durability depends on that."""
         return self.policy.is_strict and self.group_version >= GroupVersion.V0_4
@@ -311,7 +303,7 @@ class Cluster:
 
         A verification covers the skip if it began with the same trace, included all tables, and ran to its end.
         """
-        if not (self.records_skip_traces and may_have_skipped(record, server)):
+        if not may_have_skipped(record, server):
             return False
         verifications = () if self.record is None else self.record.planned_work.verifications
         completed = (verification for verification in verifications if verification.has_covered_all_tables)

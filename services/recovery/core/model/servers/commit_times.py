@@ -17,7 +17,6 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from services.recovery.core.model.operations import dialect_of
-from services.shared.group_version import GroupVersion
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 
@@ -50,10 +49,8 @@ class SourceBehind(NoMatch):
     """All transactions of the source are older than the replica's last transaction."""
 
 
-def why_cannot_match(replica: Instance, source: Instance, group_version: int) -> str:
+def why_cannot_match(replica: Instance, source: Instance) -> str:
     """Return why the settings of two servers rule out a match by commit times, or "" if the logs may be searched."""
-    if group_version < GroupVersion.V0_3:
-        return "the upgrade of primacy's nodes is not finished"
     return why_log_unusable(replica) or why_log_unusable(source)
 
 

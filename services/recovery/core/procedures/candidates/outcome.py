@@ -58,7 +58,6 @@ from services.recovery.core.procedures.candidates.eligibility import (
     why_no_gtid,
     why_no_source,
 )
-from services.shared.group_version import GroupVersion
 from services.shared.mysql.extra_transactions import Has, logged_alone
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
@@ -444,9 +443,8 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
         return f"it has purged {purged_gtids}"
     # `why_not_replicate_from` judges a permanent source. A donor's version and delay do not matter for a catch-up, so
     # they are neutralized. So is its binary log format: if the candidate rejects row events, the failover changes the
-    # candidate's format for the catch-up. That operation, `SetBinlogFormat`, needs group version 0.3.
-    if cluster.group_version >= GroupVersion.V0_3 or not candidate.rejects_row_events:
-        donor = altered(donor, binlog_format=candidate.binlog_format)
+    # candidate's format for the catch-up.
+    donor = altered(donor, binlog_format=candidate.binlog_format)
     return why_not_replicate_from(candidate, _without_delay(altered(donor, version=candidate.version)), cluster.policy)
 
 
@@ -518,7 +516,7 @@ def _why_no_file_position(replica_set: ReplicaSet, replica: Instance, chosen: In
     if position is None or chosen_position is None:
         why = "one of the two positions is not known"
     elif chosen_position.follows(position):
-        why = why_cannot_match(replica, chosen, replica_set.cluster.group_version)
+        why = why_cannot_match(replica, chosen)
     else:
         why = "it has received more"
     return why and f"is at a different position than {chosen.key}, and cannot follow it without GTID: {why}"

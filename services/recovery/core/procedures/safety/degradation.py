@@ -38,7 +38,6 @@ from services.recovery.core.procedures.safety.durability import (
     should_acknowledge,
     was_seen_strict,
 )
-from services.shared.group_version import GroupVersion
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.durability import are_commits_waiting, never_falls_back
 from services.shared.registry.items import moment
@@ -81,8 +80,7 @@ def why_interrupted(situation: Situation) -> str:
         situation: The primary must have been read before its replicas. Otherwise they seem to lack the newest commits.
     """
     cluster, primary = situation.cluster, situation.primary
-    can_record = cluster.group_version >= GroupVersion.V0_2 and not is_still_degraded(situation)
-    if not (can_record and situation.policy.is_strict and cluster.remembered.strict):
+    if is_still_degraded(situation) or not (situation.policy.is_strict and cluster.remembered.strict):
         return ""
     if primary.writable and not primary.semi_sync.is_active:
         return f"{primary.key} commits without waiting for a replica"

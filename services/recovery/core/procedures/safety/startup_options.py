@@ -27,7 +27,6 @@ from services.recovery.core.procedures.safety.durability import (
     imports_asynchronously,
     should_acknowledge,
 )
-from services.shared.group_version import GroupVersion
 from services.shared.mysql.option_file import option_lines, permitted
 from services.shared.registry.policy import Durability
 from services.shared.replication.readiness import why_without_log
@@ -113,8 +112,7 @@ def _to_legacy_name(option: str) -> str:
 
 def get_writable_option_file(cluster: Cluster, server: Instance) -> OptionFile | None:
     """Return the file that primacy may write for a server through its agent; None: an operator must do that."""
-    may_write = server.traits.forgets_read_only and cluster.group_version >= GroupVersion.V0_3
-    return cluster.option_files.get(server.key) if may_write else None
+    return cluster.option_files.get(server.key) if server.traits.forgets_read_only else None
 
 
 def is_ended_by_restart(reason: str, cluster: Cluster) -> bool:

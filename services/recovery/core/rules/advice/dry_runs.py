@@ -35,7 +35,6 @@ from services.shared.advice.advice import (
     WaitUntil,
     by_hand,
 )
-from services.shared.group_version import GroupVersion
 from services.shared.mysql.extra_transactions import Same
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.registry.items import Scope
@@ -78,7 +77,7 @@ def build_async_request(inputs: DecisionInput) -> Request:
 def advise_degradation(inputs: DecisionInput) -> Advice:
     """Advise `--degrade-after`, which lets a strict primary commit without a replica, if the cluster supports it."""
     cluster, primary = inputs.cluster, inputs.cluster.primary
-    if primary is None or primary.has_restarted or cluster.contenders or cluster.group_version < GroupVersion.V0_2:
+    if primary is None or primary.has_restarted or cluster.contenders:
         return NO_ADVICE
     if not (cluster.policy.is_strict and get_enforced_durability(inputs.situation(primary.key))):
         return NO_ADVICE

@@ -87,7 +87,7 @@ def advise_rejoin_or_rebuild(inputs: DecisionInput, key: InstanceKey) -> Advice:
 
 def _can_match_by_commit_times(inputs: DecisionInput, server: Instance) -> bool:
     primary = instance_of(inputs.cluster.snapshot, inputs.primary.key)
-    return not why_cannot_match(server, primary, inputs.cluster.group_version)
+    return not why_cannot_match(server, primary)
 
 
 def advise_rebuild(inputs: DecisionInput, key: InstanceKey) -> Advice:

@@ -10,7 +10,6 @@ from services.recovery.core.model.cluster.situation import list_sources_above
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.rules.decision.decision import DecisionInput
 from services.recovery.core.rules.decision.notes import make_placeholder_uuid
-from services.shared.group_version import GroupVersion
 from services.shared.topology.identity import mariadb_server_uuid
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
@@ -79,8 +78,7 @@ def _leads_members(server: Instance, cluster: Cluster) -> bool:
 def _update_location(member: Member, cluster: Cluster) -> MemberRecord:
     """Return a member's record with its present address, and with a subcluster if the cluster has standbys.
 
-    The primary keeps its recorded address. So does a MariaDB member whose identity was derived from another address,
-    until group version 3 can store the server ID by which other nodes recognize it.
+    The primary keeps its recorded address.
     """
     record = member.record
     if cluster.subclusters and not record.subcluster:
@@ -90,9 +88,7 @@ def _update_location(member: Member, cluster: Cluster) -> MemberRecord:
         return record
     if server.traits.lacks_server_uuid:
         is_derived = server.server_uuid in ("", mariadb_server_uuid(server.key, server.server_id))
-        if cluster.group_version < GroupVersion.V0_3 and not is_derived:
-            return record  # Without its server ID, other nodes would not recognize it at the new endpoint.
-        if cluster.group_version >= GroupVersion.V0_3 and (server.other_endpoints or not is_derived):
+        if server.other_endpoints or not is_derived:
             record = replace(record, server_id=server.server_id)
     is_elsewhere = member.reading is not None or cluster.snapshot.known_as(record.endpoint) != member.key
     return replace(record, endpoint=member.key) if is_elsewhere and member.role is not Role.PRIMARY else record

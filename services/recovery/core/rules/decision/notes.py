@@ -401,7 +401,7 @@ def _assign_final_roles(record: ClusterRecord, run: Run) -> Iterator[MemberRecor
         elif recovery.change and recovery.change.kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
             yield replace(subject, owes_writes=False)
     elif recovery.kind.attaches and recovery.state.succeeded:
-        if recovery.kind is RecoveryKind.REBUILD and run.cluster.records_skip_traces:
+        if recovery.kind is RecoveryKind.REBUILD:
             subject = as_rebuilt(subject, server)
         yield replace(subject.without_drift(Cause.REWOUND), role=Role.REPLICA, process=server.process, stop_cause=None)
     elif run.is_done(StepKind.COMPARE):
@@ -466,7 +466,7 @@ def _choose_role_after_fence(role: Role, run: Run) -> Role:
         return role
     comparison = compare(run.situation().as_writer(run.old_primary), run.successor)
     # Without GTIDs, the attachment compares the binary logs.
-    cannot_match = why_cannot_match(run.old_primary, run.successor, run.cluster.group_version)
+    cannot_match = why_cannot_match(run.old_primary, run.successor)
     is_doubtful = isinstance(comparison, Unknown) and (cannot_match or recovery.last_step(StepKind.ATTACH))
     if recovery.loss.gtid_set or is_doubtful:
         return Role.DIVERGED

@@ -8,7 +8,6 @@ import pytest
 
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.rules.decision.decision import Decision
-from services.shared.group_version import GroupVersion
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.identity import mariadb_server_uuid
 from services.shared.topology.instance import Instance
@@ -29,9 +28,8 @@ def renamed(server: Instance) -> Instance:
 P, A = derived(mariadb_primary(reading=READ)), derived(mariadb_replica("a", io_state=ThreadState.ON))
 
 
-def decided(record: ClusterRecord, *servers: Instance, version: int = GroupVersion.V0_3) -> Decision:
+def decided(record: ClusterRecord, *servers: Instance) -> Decision:
     node = node_with(*servers, record=record)
-    node.node_state.change_registry(replace(node.node_state.registry, group_version=version), complete=True)
     return node.app.decisions.decision_for(CLUSTER)
 
 
@@ -41,10 +39,9 @@ def test_member_under_another_name_is_not_another_server(servers: tuple[Instance
     assert not any((decision.procedure, decision.fences, decision.removed, decision.notes, decision.publish))
 
 
-@pytest.mark.parametrize(("version", "noted"), [(GroupVersion.V0_2, []), (GroupVersion.V0_3, [P.server_id])])
-def test_server_id_of_a_member_with_several_endpoints_is_stored(version: int, noted: list[int]) -> None:
-    decision = decided(record_of(P, A), replace(P, other_endpoints=(key("alias"),)), A, version=version)
-    assert [note.server_id for note in decision.notes] == noted
+def test_server_id_of_a_member_with_several_endpoints_is_stored() -> None:
+    decision = decided(record_of(P, A), replace(P, other_endpoints=(key("alias"),)), A)
+    assert [note.server_id for note in decision.notes] == [P.server_id]
 
 
 def test_dead_former_primary_stays_a_member_when_its_alias_moves_to_the_primary() -> None:

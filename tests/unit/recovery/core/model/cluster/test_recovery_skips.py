@@ -17,7 +17,6 @@ from services.recovery.core.model.cluster.skips import (
 )
 from services.recovery.core.model.servers.record import MemberRecord, StopCause
 from services.recovery.core.rules.decision.notes import build_publication_notes
-from services.shared.group_version import GroupVersion
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.role import Role
@@ -85,10 +84,9 @@ def test_rebuild_without_a_restart_keeps_the_trace_of_an_earlier_skip() -> None:
     assert not may_have_skipped(as_rebuilt(with_skip_trace(RECORD, copy), copy), copy)
 
 
-@pytest.mark.parametrize("version", GroupVersion)
-def test_trace_is_drift_only_if_the_group_can_store_it(version: GroupVersion) -> None:
-    cluster = Cluster(CLUSTER, record_of(primary(), A), group_version=version)
-    assert bool(cluster.drift_of(replace(A, skip_trace="10:00"))) is (version >= GroupVersion.V0_2)
+def test_new_trace_is_drift() -> None:
+    cluster = Cluster(CLUSTER, record_of(primary(), A))
+    assert cluster.drift_of(replace(A, skip_trace="10:00"))
 
 
 @pytest.mark.parametrize("has_rejoined", [False, True])

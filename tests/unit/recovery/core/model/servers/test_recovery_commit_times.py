@@ -11,11 +11,10 @@ import pytest
 
 from services.recovery.core.model.operations import ChangeSourceByCommitTimes
 from services.recovery.core.model.servers.commit_times import Commit, NoMatch, SourceBehind, find_continuation
-from services.shared.group_version import GroupVersion
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor, ServerSettings
-from tests.support.recovery.topologies import cluster_of, entry, key, names, planned, primary, replica
+from tests.support.recovery.topologies import entry, key, names, planned, primary, replica
 
 _REPLICA_ID = 7
 
@@ -122,10 +121,3 @@ def test_filtered_replica_is_not_matched() -> None:
     behind = _by_position("b", 400)
     behind = replace(behind, channels=(replace(behind.channels[0], settings=_FILTERED),))
     assert "has replication filters" in entry(planned(_PRIMARY, _by_position("a", 500), behind), "b").reason
-
-
-def test_no_match_is_planned_while_an_older_node_could_resume_it() -> None:
-    cluster = cluster_of(group_version=GroupVersion.V0_2)
-    assert names(planned(_PRIMARY, _by_position("a", 500), _by_position("b", 400), cluster=cluster).lost_replicas) == [
-        "b"
-    ]
