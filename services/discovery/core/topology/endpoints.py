@@ -192,13 +192,9 @@ class Endpoints:
         return sort_key(endpoint) < sort_key(key)
 
     def is_switch_due(self, key: InstanceKey, now: datetime) -> bool:
-        """Return whether a server's main endpoint has failed for `ENDPOINT_SWITCH_DELAY` while another endpoint works.
-
-        A MariaDB server keeps its endpoint, because a node of 0.2.0 would treat the new endpoint as another server.
-        """
+        """Return whether a server's main endpoint has failed for `ENDPOINT_SWITCH_DELAY` while another one works."""
         failure_time = self._failing_since.get(key)
-        is_mariadb = self._instances[key].flavor is Flavor.MARIADB
-        return failure_time is not None and not is_mariadb and now - failure_time > ENDPOINT_SWITCH_DELAY
+        return failure_time is not None and now - failure_time > ENDPOINT_SWITCH_DELAY
 
     def add_endpoint(self, endpoint: InstanceKey, key: InstanceKey) -> bool:
         """Record that `endpoint` is another working address of the server `key`; return whether that is new."""

@@ -349,6 +349,28 @@ def test_server_keeps_the_identity_of_an_alias_that_leaves_it(moved: Instance, i
     assert (primary.other_endpoints, len(topology.get_replicas(primary.key))) == ((), 2)
 
 
+@pytest.mark.parametrize("server", ["p", "r"], ids=["primary", "replica"])
+def test_mariadb_server_switches_to_its_working_endpoint_and_keeps_its_identity(server: str) -> None:
+    topology, merging = seeded()
+    p, r = mariadb_at("p", "p"), mariadb_at("r", "r", "p")
+    members = RecordedMember(p.server_uuid, p.key, Role.PRIMARY), RecordedMember(r.server_uuid, r.key, Role.REPLICA)
+    topology.set_directory([DirectoryEntry("c", "shop", p.server_uuid, 1, members, endpoint=p.key)], at(0))
+    elsewhere = mariadb_at("new", server, *(["p"] if server == "r" else []))
+    take(merging, [p, r, elsewhere])
+    before = topology.instances[key(server)]
+    merging.apply(result(REFUSED, of=server, at_s=5))
+    for at_s in (7, 12):
+        take(merging, [elsewhere], at_s=at_s)
+        assert topology.instances[key(server)].moved
+    for at_s in (18, 20):
+        take(merging, [elsewhere], at_s=at_s)
+        assert key(server) not in topology.instances
+        moved = topology.instances[key("new")]
+        assert (moved.server_uuid, moved.cluster_id, moved.role) == (before.server_uuid, "c", before.role)
+    (cluster,) = topology.clusters.values()
+    assert len(topology.get_replicas(cluster.primary)) == 1
+
+
 @pytest.mark.parametrize(("server_id", "is_member"), [(ord("p"), True), (7, False)])
 def test_new_node_takes_the_identity_from_the_record(server_id: int, is_member: bool) -> None:
     topology, merging = seeded()
