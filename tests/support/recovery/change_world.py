@@ -15,11 +15,11 @@ from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRe
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.execute.accounts import Credentials
-from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.registry.items import Registry
 from services.shared.topology.identity import mariadb_server_uuid
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.lab_world import PATIENT, executor_for, key_of, snapshot_of
+from tests.support.recovery.registry import as_asynchronous
 from tests.support.recovery.topologies import CLUSTER, record_of
 
 
@@ -38,7 +38,7 @@ class ChangeWorld:
         self.node_state.leadership = ConsensusLeader("node1", "n1:14053", local=True)
         self.node_state.change_findings((), (), first=True)
         self.node_state.change_records((), first=True)
-        self.node_state.change_registry(Registry(group_version=MAX_GROUP_VERSION), complete=True)
+        self.node_state.change_registry(as_asynchronous(Registry()), complete=True)
 
     async def look(self) -> None:
         """Let discovery tell how the topology is now."""

@@ -14,12 +14,12 @@ from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.ports import SideEffectHandlers
-from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.runtime.clock import utc_now
 from tests.support.recovery.fakes import FakeLease, recovery_node
 from tests.support.recovery.lab_world import LabWorld
+from tests.support.recovery.registry import as_asynchronous
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
 
 _POLL_S = 0.2
@@ -55,7 +55,7 @@ class LabNode:
         self.node_state.change_findings((), (), first=True)
         self.node_state.change_records((), first=True)
         self.node_state.change_primaries((), first=True)
-        self.node_state.change_registry(Registry(group_version=MAX_GROUP_VERSION), complete=True)
+        self.node_state.change_registry(as_asynchronous(Registry(), planning), complete=True)
 
     @asynccontextmanager
     async def acting(self) -> AsyncIterator[None]:

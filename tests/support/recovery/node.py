@@ -21,7 +21,6 @@ from services.recovery.core.model.recovery import InterruptedStep, JournalRecord
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.ports import SideEffectHandlers
-from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy
 from services.shared.runtime.clock import utc_now
@@ -32,6 +31,7 @@ from tests.support.recovery.executor import FakeExecutor
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.machine_journal import MachineJournal
+from tests.support.recovery.registry import as_asynchronous
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
 from tests.support.recovery.topologies import CLUSTER, NOW, P, key, primary, replica
 
@@ -75,6 +75,7 @@ class Node:
         self.fleet = fleet
         self.consensus = consensus or FakeConsensus()
         self._machine = machine
+        self._planning = planning
         self.executor = FakeExecutor(fleet)
         self.fencers = FakeFencers()
         self.lease = FakeLease(token)
@@ -102,7 +103,9 @@ class Node:
         self.node_state.change_findings((), (), first=True)
         self.node_state.change_records((), first=True)
         self.node_state.change_primaries((), first=True)
-        self.node_state.change_registry(Registry(group_version=MAX_GROUP_VERSION), complete=True)
+        # Assigned first, because a change of a policy would outdate the findings that tests have made in advance.
+        self.node_state.registry = as_asynchronous(Registry(), planning)
+        self.node_state.change_registry(self.node_state.registry, complete=True)
 
     async def _refresh(self, endpoint: InstanceKey) -> Instance | None:
         if not self.answers_refresh:
@@ -140,7 +143,7 @@ class Node:
     def apply_registry(self, *items: Message) -> None:
         """Let the registry say something."""
         registry = registry_after(self.node_state.registry, *items, revision=self.node_state.registry.policy_revision)
-        self.node_state.change_registry(registry, complete=True)
+        self.node_state.change_registry(as_asynchronous(registry, self._planning), complete=True)
         self.app.consider()
 
     def echo(self) -> None:

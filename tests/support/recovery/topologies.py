@@ -174,6 +174,14 @@ def with_facts(record: ClusterRecord, server: Instance, **facts: Any) -> Cluster
     return replace(record, members=tuple(members))
 
 
+def with_server_ids(record: ClusterRecord, *servers: Instance) -> ClusterRecord:
+    """Return a record with the server IDs of MariaDB members, whose UUIDs here are not derived from endpoints."""
+    for server in servers:
+        if server.flavor is Flavor.MARIADB:
+            record = with_facts(record, server, server_id=server.server_id)
+    return record
+
+
 def names(keys: Sequence[InstanceKey]) -> list[str]:
     """Return the host names of endpoints."""
     return [each.host for each in keys]

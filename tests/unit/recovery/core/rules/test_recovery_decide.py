@@ -25,7 +25,7 @@ from services.recovery.core.rules.decision.declarations import declare_resume
 from services.recovery.core.rules.decision.notes import UNTIL_ACKNOWLEDGED, make_placeholder_uuid, with_back_off
 from services.recovery.core.rules.rules import TABLES
 from services.shared.group.record import Closure, Pause, unix_ms_of
-from services.shared.registry.items import Registry, Scope
+from services.shared.registry.items import Scope
 from services.shared.registry.policy import Durability, LossRule, Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
@@ -62,6 +62,7 @@ from tests.support.recovery.topologies import (
     replica,
     uuid,
     with_facts,
+    with_server_ids,
 )
 
 ON: dict[str, Any] = {"io_state": ThreadState.ON}
@@ -105,7 +106,8 @@ def decided(
 ) -> Decision:
     """Return the decision about a cluster whose record has `p` as the primary, and this role for `a`."""
     record = record_of(UP, *((B,) if any(server.key == B.key for server in servers) else ()), **{str(role): A})
-    node = node_with(*servers, **{"record": record, **more})
+    record = more.pop("record", record)
+    node = node_with(*servers, record=record and with_server_ids(record, *servers), **more)
     node.node_state.change_findings(findings, (), first=True)
     if remembered is not None:
         node.node_state.change_registry(registry_after(node.node_state.registry, remembered), complete=True)
@@ -505,7 +507,7 @@ def test_failure_counts_only_if_it_was_seen_after_the_downtime() -> None:
     node = node_with(DEAD, replica("a"), record=record_of(UP, A))
     node.apply_registry(downtime_item(Scope(instance=P), NOW, utc_now() + timedelta(hours=1)))
     node.find()
-    node.node_state.change_registry(Registry(), complete=True)
+    node.node_state.change_registry(replace(node.node_state.registry, downtimes={}), complete=True)
     assert node.app.decisions.decision_for(CLUSTER).procedure is None
     node.probe()
     assert started(node.app.decisions.decision_for(CLUSTER)) == (Row.DEAD_PRIMARY, RecoveryKind.DEAD_PRIMARY, "p")

@@ -44,6 +44,7 @@ from tests.support.recovery.topologies import (
     replica,
     uuid,
     with_facts,
+    with_server_ids,
 )
 
 LIVE: dict[str, Any] = {"io_state": ThreadState.ON, "settings": ChannelSettings(filters=ReplicationFilters())}
@@ -65,7 +66,7 @@ def decided(record: ClusterRecord, *servers: Instance) -> Decision:
 
 
 def noted(record: ClusterRecord, *servers: Instance) -> dict[str, Drifts]:
-    return {note.endpoint.host: note.drift for note in decided(record, *servers).notes}
+    return {note.endpoint.host: note.drift for note in decided(with_server_ids(record, *servers), *servers).notes}
 
 
 def test_union_has_each_cause_once_and_stays_small() -> None:

@@ -170,14 +170,13 @@ def test_request_follows_the_change_of_a_mode_that_refuses_it() -> None:
     ]
 
 
-def test_rebuild_of_the_only_replica_that_acknowledges_lowers_the_durability_and_restores_it() -> None:
+def test_rebuild_of_the_only_replica_that_acknowledges_lets_the_primary_degrade_first() -> None:
     servers = replace(UP, semi_sync=SEMI_SYNC), replace(A, semi_sync=ACKER, executed_gtid_set=AHEAD)
 
     assert steps(advice(K.ERRANT_TRANSACTIONS, *servers, durability=Durability.STRICT)) == [
         "server errant export a",
-        "policy set ID --durability async --reason WHY",
+        "policy set ID --degrade-after 5s --reason WHY",
         "server rebuild a",
-        "policy set ID --durability strict --reason WHY",
     ]
 
 
