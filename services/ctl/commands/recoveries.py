@@ -131,7 +131,7 @@ def may_be_id(text: str) -> bool:
 async def whole_id(suite: Suite, start: str) -> str:
     """Return the id of a recovery, given its first characters; raise `CtlError` if none or several match.
 
-    The API also takes eight digits, but nodes of 0.1.0 take only the whole id.
+    The API takes no fewer than eight digits.
     """
     if len(start) >= _ID_LENGTH or not may_be_id(start):
         return parse_uuid(start, "ID")

@@ -421,7 +421,7 @@ local function watch_primary(cluster)
             local problem = why_unreachable(cluster.primary, endpoint, "", cluster)
             if problem and REJECTS_HOST[problem:match("^error (%d+)")] then
                 for _, gateway in ipairs(gateways) do
-                    with_socket(request, gateway, "/routes/" .. cluster.name .. "?answer=0&rejected=1")
+                    with_socket(request, gateway, "/routes/" .. cluster.name .. "?rejected=1")
                 end
             end
             core.sleep(WATCH_PAUSE_S)

@@ -15,7 +15,7 @@ from lab.nodes.forked import REPOSITORY
 from lab.nodes.operator import is_read_only
 from lab.nodes.suite import Suite
 from services.shared.group_version import MAX_GROUP_VERSION
-from tests.integration.suite.test_suite_previous_release import await_agreement, install, run
+from tests.integration.suite.test_suite_previous_release import await_agreement, run
 from tests.support.name_server import Response
 from tests.support.named_servers import NamedServers, run_with_names
 from tests.support.release_stores import STORES
@@ -88,8 +88,13 @@ async def upgrade_under_alias(servers: NamedServers, checkout: str) -> None:
     ) as suite:
         before = await agreed(suite, ALIAS)
         servers.set_name("db-p", servers.addresses["p"])
+        for node in suite.nodes:  # Nodes of 0.2.0 are refused, so all are upgraded together.
+            node.kill()
         for node in suite.nodes:
-            await install(suite, node, REPOSITORY)
+            for process in node.processes.values():
+                process.checkout = REPOSITORY
+            node.start()
+        await suite.caught_up(within=180)
         await run(suite.node(1), "node raise-version")
         await await_agreement(suite, MAX_GROUP_VERSION)
         assert await agreed(suite, ALIAS, p=P) == before
