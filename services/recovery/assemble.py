@@ -64,7 +64,6 @@ from services.recovery.controller.rebuild_hook import RebuildHookChecks
 from services.recovery.controller.rewinds import Rewinds
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.hooks import Hooks
-from services.recovery.core.model.step import StepKind
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.integrations.health_metrics import add_health_gauges
 from services.recovery.integrations.hooks.caller import HookCaller
@@ -101,7 +100,6 @@ from services.recovery.ports import (
     Executor,
     Provision,
     RouterPort,
-    SideEffectHandler,
     SideEffectHandlers,
     TableComparer,
 )
@@ -254,12 +252,10 @@ class _Parts:
         ports, calls = self.ports, SideEffectMetrics(self.ports.telemetry.meter)
         caller = HookCaller(ports.open_hook_channel, lambda: self.state.leadership.term, calls.of_hooks, ports.hooks)
         stack.callback(caller.close)
-        by_kind: dict[StepKind, SideEffectHandler] = {
-            StepKind.HOOK: caller.execute,
-            StepKind.STORE: calls.of_stores(self.stores.execute),
-            StepKind.ROUTE: self.routers.execute,
-        }
-        return SideEffectHandlers(ports.hooks(), self.stores.names, by_kind, caller.call, self.routers)
+        update_store = calls.of_stores(self.stores.execute)
+        return SideEffectHandlers(
+            ports.hooks(), self.stores.names, caller.execute, update_store, caller.call, self.routers
+        )
 
     def _make_control_loop(self, stack: AsyncExitStack) -> None:
         settings, consensus, session_id = self.settings, self.consensus, str(new_uuid())

@@ -23,7 +23,7 @@ from services.recovery.core.model.servers.copies import (
 from services.recovery.core.model.servers.inventory import Table
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.model.software import Software
-from services.recovery.core.model.step import Step, StepKind
+from services.recovery.core.model.step import Step
 from services.recovery.core.model.steps.command import Command, StepResult
 from services.recovery.core.model.verification import Chunk, TableCursor
 from services.recovery.core.procedures.changes.context import ServerDetails
@@ -247,6 +247,9 @@ class Routers(Protocol):
     ) -> list[Condition]:
         """Ask them now; return why applications would have no writer after a switchover with these hooks."""
 
+    async def execute(self, command: Command, guard: LeaseGuard, /) -> StepResult:
+        """Wait until they have the primary that a recovery has published; see `SideEffectHandler`."""
+
     async def await_drain(self, cluster_id: str, primary: InstanceKey, transaction_wait: timedelta) -> None:
         """Wait a short time until they have confirmed the announced drain, and then for the transactions they see."""
 
@@ -261,7 +264,8 @@ class SideEffectHandlers:
 
     hooks: Hooks
     stores: tuple[str, ...]
-    by_kind: Mapping[StepKind, SideEffectHandler]
+    run_hook: SideEffectHandler
+    update_store: SideEffectHandler
     call: CallHook
     routers: Routers
 

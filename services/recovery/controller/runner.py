@@ -9,47 +9,32 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import uuid
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final, NoReturn, TypeVar
 
 from services.recovery.controller.agent_copy import AgentCopy, await_copy_agents
-from services.recovery.controller.backlog import measure_backlog
 from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode, await_valid_lease
-from services.recovery.controller.rebuild_hook import why_hook_would_fail
-from services.recovery.controller.with_agents import WITH_AGENT, complete_fence, write_option_file
 from services.recovery.core.model.change import ChangePlan
-from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
-from services.recovery.core.model.hooks import HookCall
-from services.recovery.core.model.operations import WaitForClients, WriteOptionFile
+from services.recovery.core.model.errors import LeaseLost, TooLateToCancel
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery
-from services.recovery.core.model.servers.copies import BY_AGENTS
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.model.steps.catalogue import resolve_handlers
 from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
-from services.recovery.core.model.steps.fence import FenceCommand
-from services.recovery.core.model.steps.freeze import FreezeCommand
-from services.recovery.core.model.steps.hook import HookCommand
-from services.recovery.core.model.steps.preflight import BacklogCommand
-from services.recovery.core.model.steps.publish import PublishResult
-from services.recovery.core.model.steps.rebuild import CopyByHookCommand, CopyCommand, build_skipped_copy_result
 from services.recovery.core.procedures.engine.lease import LeaseGuard, add_clock_drift_ns, to_nanoseconds
 from services.recovery.core.procedures.engine.machine import Actions, RecoveryMachine
-from services.recovery.core.procedures.safety.durability import build_state_before_step
 from services.recovery.core.rules.decision.notes import (
     build_final_notes,
-    build_publication_notes,
     build_purge_notes,
     build_step_notes,
     with_back_off,
 )
-from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
-from services.shared.registry.items import author
+from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.runtime.clock import boottime_ns, monotonic_s, utc_now
 from services.shared.runtime.errors import DomainError, StaleFencingToken
 from services.shared.topology.instance import Instance, responding
@@ -72,6 +57,9 @@ _REVIEW_S: Final = 0.1
 _PROGRESS_S: Final = 2.0
 """Seconds between updates of a recovery's record with the progress of a long step, such as applying a relay log."""
 _HANDED_OVER: Final = "leadership is being handed over"
+_HANDLERS: Final[Mapping[type[Command], Callable[[Any, LeaseGuard, RecoveryRunner], Awaitable[StepResult]]]] = (
+    resolve_handlers("services.recovery.controller", lambda command: command.handler)
+)
 
 
 class PendingCommands:
@@ -135,31 +123,6 @@ class PendingCommands:
         return interrupted
 
 
-async def fence_by_hooks(
-    hooks: Sequence[HookCall], failed: StepResult, guard: LeaseGuard, call: CallHook
-) -> StepResult:
-    """Call fencing hooks in order until one succeeds, because a failed primary could not be made read-only.
-
-    Return a successful step result if a hook has succeeded, and otherwise `failed`, the result of the earlier fencing
-    attempt, with the hooks' errors added. A fencing hook is a program, a service or a URL that turns off the power,
-    closes a port, or removes the server from a proxy, and reports success. Hooks are given only if policy requires that
-    a former primary is fenced before another server is promoted.
-    """
-    refusals = [failed.error or failed.outcome]
-    for hook in hooks:
-        try:
-            guard.check_wait()
-        except GivenUp as given_up:
-            refusals.append(f"fencing hook {hook.hook.name} was not called: {given_up}")
-            break
-        outcome = await call(hook)
-        if outcome.succeeded:
-            summary = f"fenced by {hook.hook.name} ({outcome.text}), after: {'; '.join(refusals)}"
-            return StepResult(failed.number, StepState.DONE, summary)
-        refusals.append(f"{hook.hook.name} could not fence it: {outcome.text}")
-    return replace(failed, error="; ".join(refusals))
-
-
 @dataclass(eq=False)
 class _BesidePurge:
     """A purge of binary logs that is to run as a step of the recovery; `number` is 0 until that step has begun."""
@@ -174,11 +137,13 @@ class RecoveryRunner:
 
     Attributes:
         donor_gtids: See `RunningCopy`.
+        cancelled: Who has cancelled the recovery, as text for a step's error; empty if it was not cancelled.
+        agent_copy: The copy by agents that is running, if any.
     """
 
     def __init__(self, node: RecoveryNode, machine: RecoveryMachine, guard: LeaseGuard) -> None:
-        self._node = node
-        self._machine = machine
+        self.node = node
+        self.machine = machine
         self._guard = guard
         self._newest = CurrentReadings(node.policies.topology, node.executor)
         self._pending = PendingCommands()
@@ -190,16 +155,16 @@ class RecoveryRunner:
         self.donor_gtids: str | None = None
         self._rollback: asyncio.Future[Recovery] | None = None
         """Gives the callers of `cancel` the recovery once its rollback has begun."""
-        self._cancelled = ""
+        self.cancelled = ""
         self._hooks: list[asyncio.Future[StepResult]] = []
         """The running hooks and steps to abort if the recovery is cancelled."""
-        self._agent_copy: AgentCopy | None = None
+        self.agent_copy: AgentCopy | None = None
         self._dispensable_waits: dict[int, asyncio.Timeout] = {}
         """By step number, a timeout that can be triggered to stop waiting for an optional step on a failed server."""
 
     @property
     def recovery(self) -> Recovery:
-        return self._machine.recovery
+        return self.machine.recovery
 
     async def register(
         self, block_period: timedelta, policy_revision: int = 0, notes: Sequence[MemberRecord] = ()
@@ -226,23 +191,23 @@ class RecoveryRunner:
             raise
 
     async def _register(self, block_period: timedelta, policy_revision: int, notes: Sequence[MemberRecord]) -> Actions:
-        snapshot, recovery = self._newest.snapshot(), self._machine.recovery
+        snapshot, recovery = self._newest.snapshot(), self.machine.recovery
         failed = snapshot.instances.get(recovery.failed)
         if failed is not None and recovery.change is None:
             valid = responding(snapshot.direct_replicas(failed.key))
-            self._node.executor.prepare(failed, valid, self._guard.token)
+            self.node.executor.prepare(failed, valid, self._guard.token)
             self._prepared = {replica.key for replica in valid}
         if recovery.kind.concerns_replicas:
             await self._newest.renew(recovery, utc_now())
-        actions = self._machine.start(self._newest.snapshot(), utc_now())
+        actions = self.machine.start(self._newest.snapshot(), utc_now())
         self._propose(actions)
-        recovery, notes = self._machine.recovery, [*notes, *self._notes_of(actions.record)]
-        record = await self._repeat(
-            lambda: self._node.consensus.register(recovery, actions.record, block_period, policy_revision, notes),
+        recovery, notes = self.machine.recovery, [*notes, *self._notes_of(actions.record)]
+        record = await self.repeat(
+            lambda: self.node.consensus.register(recovery, actions.record, block_period, policy_revision, notes),
             begins=True,
         )
-        self._node.state.note_record(record)  # Before its fence: a gate stays closed only while a recovery is open.
-        self._machine.record_registration(utc_now())
+        self.node.state.note_record(record)  # Before its fence: a gate stays closed only while a recovery is open.
+        self.machine.record_registration(utc_now())
         log.info("recovery.registered", extra=_facts(recovery))
         return Actions(commands=actions.commands, close=actions.close)
 
@@ -251,18 +216,18 @@ class RecoveryRunner:
 
         The result has no actions: `perform` first reads the servers again.
         """
-        self._pending.expect_older_executors(self._machine.recovery, boottime_ns())
-        self._machine.take_over(self._newest.snapshot(), utc_now())
+        self._pending.expect_older_executors(self.machine.recovery, boottime_ns())
+        self.machine.take_over(self._newest.snapshot(), utc_now())
         return Actions()
 
     async def _read_for_resumption(self) -> None:
-        recovery = self._machine.recovery
-        await await_copy_agents(recovery, self._node.agents)
+        recovery = self.machine.recovery
+        await await_copy_agents(recovery, self.node.agents)
         if recovery.kind.concerns_replicas:
             await self._newest.renew(recovery, utc_now())
         snapshot = self._newest.snapshot()
-        read = await asyncio.gather(*(self._node.executor.read(server) for server in self._affected(snapshot)))
-        log.info("recovery.resumed", extra=_facts(self._machine.recovery))
+        read = await asyncio.gather(*(self.node.executor.read(server) for server in self._affected(snapshot)))
+        log.info("recovery.resumed", extra=_facts(self.machine.recovery))
         await self._results.put(read)
 
     def conclude(self, published: Step) -> Actions:
@@ -270,15 +235,15 @@ class RecoveryRunner:
 
         `published` is the finished step that recorded it, and is added to the recovery's steps.
         """
-        self._machine.run.record(published)
+        self.machine.run.record(published)
         return self.start()
 
     def start(self) -> Actions:
         """Return the first actions of a recovery whose start the caller has already written to the journal."""
-        return self._machine.start(self._newest.snapshot(), utc_now())
+        return self.machine.start(self._newest.snapshot(), utc_now())
 
     def _affected(self, snapshot: TopologySnapshot) -> tuple[Instance, ...]:
-        recovery = self._machine.recovery
+        recovery = self.machine.recovery
         frozen = {step.instance for step in recovery.steps if step.kind in (StepKind.FREEZE, StepKind.PREFLIGHT)}
         affected = {replica.key: replica for replica in snapshot.direct_replicas(recovery.failed)}
         frozen |= {recovery.failed, recovery.successor}  # Either may take writes by now.
@@ -306,7 +271,7 @@ class RecoveryRunner:
         try:
             async with asyncio.TaskGroup() as tasks:
                 watch = tasks.create_task(self._watch_lease())
-                if self._machine.awaits_readings:
+                if self.machine.awaits_readings:
                     tasks.create_task(self._read_for_resumption())
                 while not actions.close:
                     await self._run(actions, tasks)
@@ -318,10 +283,8 @@ class RecoveryRunner:
         except* (LeaseLost, DomainError, JournalRefused) as group:
             stopped = _first(group)
             # The next leader must know what may have happened.
-            for stop in self._pending.stops(
-                self._machine.recovery, str(stopped), utc_now(), self._node.executor.running
-            ):
-                self._node.audit(stop)
+            for stop in self._pending.stops(self.machine.recovery, str(stopped), utc_now(), self.node.executor.running):
+                self.node.audit(stop)
         finally:
             self._release()
             for purge in list(self._purges or ()):
@@ -338,10 +301,10 @@ class RecoveryRunner:
         Raise `LeaseLost` without the leader lease, and `DomainError` or `JournalRefused` if the journal refuses the
         write.
         """
-        recovery = self._machine.recovery
-        notes = build_final_notes(self._record_of_cluster, self._machine.run)
-        record = await self._repeat(lambda: self._node.consensus.close(recovery, notes))
-        state = self._node.state
+        recovery = self.machine.recovery
+        notes = build_final_notes(self.record_of_cluster, self.machine.run)
+        record = await self.repeat(lambda: self.node.consensus.close(recovery, notes))
+        state = self.node.state
         if state.member_at(recovery.cluster_id, recovery.failed) is None:
             known = state.unrecorded.get(recovery.failed, MemberRecord("", recovery.failed, Role.REPLICA))
             state.unrecorded[recovery.failed] = with_back_off(known, recovery, utc_now())
@@ -355,7 +318,7 @@ class RecoveryRunner:
             TooLateToCancel: It can no longer be rolled back.
             LeaseLost: It has not been resumed yet, or was interrupted: it continues without the cancellation.
         """
-        if self._machine.awaits_readings:
+        if self.machine.awaits_readings:
             raise LeaseLost("it is being resumed on this node")
         self._cancel(by)
         if self._rollback is None:
@@ -364,7 +327,7 @@ class RecoveryRunner:
 
     def preempt(self, by: str) -> None:
         """Cancel and roll back this recovery in favour of the more urgent one `by`; do nothing if it is too late."""
-        if not (self._cancelled or self._machine.awaits_readings):
+        if not (self.cancelled or self.machine.awaits_readings):
             with suppress(TooLateToCancel):
                 self._cancel(by)
 
@@ -382,7 +345,7 @@ class RecoveryRunner:
         return await asyncio.shield(purge.ended)
 
     def _begin_purge(self, purge: _BesidePurge) -> Actions | None:
-        actions = self._machine.purge_beside(purge.plan, self._newest.snapshot(), utc_now())
+        actions = self.machine.purge_beside(purge.plan, self._newest.snapshot(), utc_now())
         if actions is None:
             self._end_purge(purge, None)
         else:
@@ -396,17 +359,17 @@ class RecoveryRunner:
 
     def _cancel(self, by: str) -> None:
         """Request the rollback, and abort waits and hooks. The rollback begins when the running steps have ended."""
-        self._machine.cancel(by)
-        if not self._cancelled:
-            self._cancelled = f"cancelled by {by}"
-            self._guard.give_up(self._cancelled)
+        self.machine.cancel(by)
+        if not self.cancelled:
+            self.cancelled = f"cancelled by {by}"
+            self._guard.give_up(self.cancelled)
             for hook in self._hooks:
                 hook.cancel()
 
     def _interrupt_copies(self) -> None:
         for command in self._pending.commands:
             if command.step.kind is StepKind.COPY and command.step.instance is not None:
-                self._node.executor.interrupt(command.step.instance)
+                self.node.executor.interrupt(command.step.instance)
 
     async def _watch_lease(self) -> None:
         """Poll the leader lease, and raise `LeaseLost` once it is lost, which stops the recovery and its statements.
@@ -416,8 +379,8 @@ class RecoveryRunner:
         interrupted_s, reviewed_s = -_INTERRUPT_S, monotonic_s()
         while True:
             await asyncio.sleep(_WATCH_S)
-            await self._require_lease()
-            if self._cancelled and monotonic_s() >= interrupted_s + _INTERRUPT_S:
+            await self.require_lease()
+            if self.cancelled and monotonic_s() >= interrupted_s + _INTERRUPT_S:
                 interrupted_s = monotonic_s()
                 self._interrupt_copies()
             if self._dispensable_waits and monotonic_s() >= reviewed_s + _REVIEW_S:
@@ -425,25 +388,25 @@ class RecoveryRunner:
                 self._end_needless_waits()
 
     def _end_needless_waits(self) -> None:
-        for step in self._machine.find_needless_waits(self._newest.snapshot(), utc_now()):
+        for step in self.machine.find_needless_waits(self._newest.snapshot(), utc_now()):
             if (wait := self._dispensable_waits.pop(step.number, None)) is not None:
                 wait.reschedule(0)
 
-    async def _require_lease(self) -> None:
+    async def require_lease(self) -> None:
         await await_valid_lease(self._guard)
 
     def _confirm_rollback(self) -> None:
         if self.recovery.cancelled_by and self._rollback is not None and not self._rollback.done():
-            self._rollback.set_result(self._machine.recovery)
+            self._rollback.set_result(self.machine.recovery)
 
     async def _hand_over(self, actions: Actions) -> NoReturn:
         """Stop for a leadership transfer: record ended steps, mark unstarted ones as skipped, raise `LeaseLost`."""
         ended = [step for step in actions.record if step.state.ended]
         intended = [command.step for command in actions.commands if self._pending.is_proposed(command.step)]
         skipped = [replace(step, state=StepState.SKIPPED, outcome=_HANDED_OVER) for step in intended]
-        recovery, steps = self._machine.recovery, (*ended, *skipped)
+        recovery, steps = self.machine.recovery, (*ended, *skipped)
         if steps:
-            await self._repeat(lambda: self._node.consensus.record(recovery, steps, self._notes_of(steps)))
+            await self.repeat(lambda: self.node.consensus.record(recovery, steps, self._notes_of(steps)))
         raise LeaseLost(_HANDED_OVER)
 
     async def _run(self, actions: Actions, tasks: asyncio.TaskGroup) -> None:
@@ -460,7 +423,7 @@ class RecoveryRunner:
             # While no server is writable, the readings for the guards overlap with the commit.
             enabling = (command.step for command in later if command.step.enables_writes)
             reading = tasks.create_task(
-                self._read([server for step in enabling for server in self._machine.find_servers_to_read(step)])
+                self._read([server for step in enabling for server in self.machine.find_servers_to_read(step)])
             )
             await self._record(actions)
             await reading
@@ -478,7 +441,7 @@ class RecoveryRunner:
         have been changed. A call of a hook or an external store gets `FAILED` instead, so that it is not retried
         forever.
         """
-        step, facts = command.step, _facts(self._machine.recovery)
+        step, facts = command.step, _facts(self.machine.recovery)
         try:
             result = await self._result_of(command)
         except (LeaseLost, DomainError, JournalRefused):
@@ -488,7 +451,7 @@ class RecoveryRunner:
                 raise  # It is not known whether clients use the new primary: the next attempt publishes it again.
             log.exception("recovery.step_internal_error", extra={**facts, "step": step.kind.value})
             problem = f"an internal error ended it, and its changes are not known: {type(error).__name__}: {error}"
-            state = StepState.FAILED if step.kind in self._node.side_effects.by_kind else StepState.UNKNOWN
+            state = StepState.FAILED if step.instance is None else StepState.UNKNOWN
             result = StepResult(step.number, state, error=problem)
         self._pending.end(step)
         where = str(step.instance or step.subject)
@@ -498,110 +461,33 @@ class RecoveryRunner:
         await self._results.put(result)
 
     async def _result_of(self, command: Command) -> StepResult:
-        step, guard = command.step, self._pending.guard_for(command.step, self._guard)
-        if step.kind is StepKind.PUBLISH:
-            return await self._publish(step)
-        if isinstance(command, CopyByHookCommand):
-            return await self._unless_cancelled(step, self._copy_by_hook(command, guard))
-        handler = self._node.side_effects.by_kind.get(step.kind)
-        if handler is not None:
-            call = handler(command, guard)
-            awaited = isinstance(command, HookCommand) and not command.background and not self._cancelled
-            return await (self._unless_cancelled(step, call) if awaited else call)
-        recovery = self._machine.recovery
-        forbidden = self._node.policies.forbids(  # Policy may have changed since the plan.
+        step, recovery = command.step, self.recovery
+        forbidden = self.node.policies.forbids(  # Policy may have changed since the plan.
             step, command.instance, recovery.cluster_id, recovery.kind, automatic=recovery.started_by == AUTOMATIC
         )
         if forbidden:
             return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {forbidden}")
-        if isinstance(command, BacklogCommand):
-            return await self._unless_cancelled(step, measure_backlog(command, self._node))
-        if isinstance(command, CopyCommand) and step.source is not None:
-            # A clone that a former leader has started may still be running, so only the first copy has a known start.
-            is_first = sum(other.kind is StepKind.COPY for other in recovery.steps) == 1
-            self.donor_gtids = self._machine.run.server(step.source).executed_gtid_set if is_first else None
-        if step.get_operations(WriteOptionFile):
-            return await self._unless_cancelled(step, write_option_file(command, guard, self._node.agents))
-        if recovery.kind.reconciles and step.kind is not StepKind.UNDO:
-            if (state := build_state_before_step(self._machine.run.cluster, step)) is not None:
-                await self._repeat(lambda: self._node.consensus.set_durability_state(self._node.name, state))
-            # A failover must not wait for a statement on a hung server. The end of this recovery aborts its sessions.
-            if self._cancelled:
-                return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {self._cancelled}")
-            return await self._unless_cancelled(step, self._node.executor.execute(command, guard))
-        if isinstance(command, CopyCommand) and step.subject == BY_AGENTS:
-            return await self._copy_by_agents(command, guard)
-        if (with_agent := WITH_AGENT.get(type(command))) is not None:
-            return await with_agent(command, guard, self._node.agents, self._node.executor)
-        if command.is_dispensable:
-            refusal = None if isinstance(command, FreezeCommand) else await self._guard_refusal(step)
-            return refusal or await self._unless_needless(command, guard)
-        if step.kind is StepKind.BLOCK and (waits := step.get_operations(WaitForClients)):
-            # A pool would replace its closed sessions through a router that does not hold connections yet.
-            await self._node.side_effects.routers.await_drain(recovery.cluster_id, recovery.failed, waits[0].timeout)
-        result = await self._guard_refusal(step) or await self._node.executor.execute(command, guard)
-        if (
-            step.kind is StepKind.PREPARE
-            and step.subject not in ("", BY_AGENTS)
-            and result.done
-            and not self._cancelled
-        ):
-            return await self._unless_cancelled(step, self._check_hook(step, result))
-        if isinstance(command, FenceCommand):
-            result = await complete_fence(command, result, guard, self._node.agents)
-            if command.hooks and not result.done:
-                return await fence_by_hooks(command.hooks, result, guard, self._node.side_effects.call)
-        return result
-
-    async def _check_hook(self, step: Step, prepared: StepResult) -> StepResult:
-        servers = filter(None, (step.instance, step.source))
-        if reason := await why_hook_would_fail(self._node, self.recovery.cluster_id, servers):
-            return StepResult(step.number, StepState.FAILED, error=f"{reason}; nothing was changed")
-        return prepared
-
-    async def _copy_by_hook(self, command: CopyByHookCommand, guard: LeaseGuard) -> StepResult:
-        """Have the operator's `rebuild` hook replace the data of a server, and return the result of the step.
-
-        If the hook fails and a fingerprint shows that the data is unchanged, the step counts as not begun.
-        """
-        executor, server = self._node.executor, command.instance
-        assert server is not None
-        if self._cancelled:
-            return build_skipped_copy_result(command.step.number, self._cancelled)
-        executor.release([server.key])  # The hook restarts the server.
-        before = await executor.data_fingerprint(server)
-        result = await self._node.side_effects.by_kind[StepKind.HOOK](command, guard)
-        await self._node.unpin(server.key)  # MySQL generates new keys in a restored data directory.
-        if not result.done and before is not None and before == await executor.data_fingerprint(server):
-            return build_skipped_copy_result(result.number, result.error)
-        return result
-
-    async def _copy_by_agents(self, command: CopyCommand, guard: LeaseGuard) -> StepResult:
-        self._agent_copy = copy = AgentCopy(command, self._node, guard, self._require_lease)
-        try:
-            return copy.with_state_of_data(await self._unless_cancelled(command.step, copy.run()))
-        finally:
-            self._agent_copy = None
+        return await _HANDLERS[type(command)](command, self._pending.guard_for(step, self._guard), self)
 
     def _progress(self, server: InstanceKey) -> str:
-        return self._agent_copy.progress if self._agent_copy else self._node.executor.progress(server)
+        return self.agent_copy.progress if self.agent_copy else self.node.executor.progress(server)
 
-    async def _unless_needless(self, command: Command, guard: LeaseGuard) -> StepResult:
+    async def unless_needless(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Run an optional step; its result is `UNKNOWN` if the runner abandons it because the server has failed."""
         step = command.step
         assert step.instance is not None
         try:
             async with asyncio.timeout(None) as self._dispensable_waits[step.number]:
-                return await self._node.executor.execute(command, guard)
+                return await self.node.executor.execute(command, guard)
         except TimeoutError:
-            self._node.executor.release([step.instance])
+            self.node.executor.release([step.instance])
             return StepResult(step.number, StepState.UNKNOWN, error="it answers neither this step nor its probes")
         finally:
             self._dispensable_waits.pop(step.number, None)
 
-    async def _guard_refusal(self, step: Step) -> StepResult | None:
+    async def guard_refusal(self, step: Step) -> StepResult | None:
         """Run the safety checks of a step on new readings; return the refusal, or None if the step may run."""
-        machine = self._machine
+        machine = self.machine
         machine.observe((), self._newest.snapshot(), utc_now())
         await self._read(machine.find_servers_to_read(step))
         if machine.check_guards(step) is None:
@@ -614,10 +500,10 @@ class RecoveryRunner:
 
     async def _read(self, servers: Sequence[Instance]) -> None:
         if servers:
-            readings = await asyncio.gather(*map(self._node.executor.read, servers))
-            self._machine.observe(readings, self._newest.snapshot(), utc_now())
+            readings = await asyncio.gather(*map(self.node.executor.read, servers))
+            self.machine.observe(readings, self._newest.snapshot(), utc_now())
 
-    async def _unless_cancelled(self, step: Step, call: Coroutine[Any, Any, StepResult]) -> StepResult:
+    async def unless_cancelled(self, step: Step, call: Coroutine[Any, Any, StepResult]) -> StepResult:
         """Await a hook or a step and return its result; a failed result if the recovery is cancelled meanwhile."""
         hook = asyncio.ensure_future(call)
         self._hooks.append(hook)
@@ -628,31 +514,8 @@ class RecoveryRunner:
             hook.cancel()
             await asyncio.wait((hook,))  # It may have to end a program first.
         if hook.cancelled():
-            return StepResult(step.number, StepState.FAILED, error=f"stopped before its end: {self._cancelled}")
+            return StepResult(step.number, StepState.FAILED, error=f"stopped before its end: {self.cancelled}")
         return hook.result()
-
-    async def _publish(self, step: Step) -> StepResult:
-        recovery, number = self._machine.recovery, step.number
-        recovery_id, successor = recovery.recovery_id, recovery.successor
-        assert successor is not None
-        alias, server_uuid = recovery.cluster_alias, recovery.successor_server_uuid
-        primary = ClusterRecord(recovery.cluster_id, alias, successor, server_uuid, epoch=0)
-        # One request ID for all attempts of all leaders, so that the primary is published only once.
-        request_id = str(uuid.uuid5(uuid.UUID(recovery_id), str(successor)))
-        token, publish, run = self._guard.token, self._node.publish, self._machine.run
-        servers = run.situation().servers
-        downtime = self._node.downtime_ended_by_promotion(recovery.cluster_id, successor)
-        notes = build_publication_notes(
-            self._record_of_cluster, servers, run.successor, recovery, run.cluster, run.cluster.restored_members
-        )
-        published = await self._repeat(lambda: publish(request_id, token, primary, recovery_id, notes))
-        if published.recovery_id != recovery_id:
-            outcome = f"{published.endpoint} stays the primary of epoch {published.epoch}"
-            return PublishResult(number, StepState.SKIPPED, outcome, epoch=published.epoch)
-        outcome = f"{published.endpoint} is the primary of epoch {published.epoch}"
-        if downtime is not None:
-            outcome += f"; its downtime by {author(downtime.written)} has ended"
-        return PublishResult(number, StepState.DONE, outcome, epoch=published.epoch)
 
     async def _following(self) -> Actions:
         actions = None
@@ -661,18 +524,18 @@ class RecoveryRunner:
                 async with asyncio.timeout(_PROGRESS_S):
                     result = await self._results.get()
             except TimeoutError:
-                actions = None if self._guard.draining else self._machine.record_progress(self._progress)
+                actions = None if self._guard.draining else self.machine.record_progress(self._progress)
                 continue
-            await self._node.turns.next(self)
+            await self.node.turns.next(self)
             if isinstance(result, Instance):
-                other = None if result.key == self._machine.recovery.failed else result
-                actions = self._machine.fence_returned_primary(self._newest.snapshot(), utc_now(), other)
+                other = None if result.key == self.machine.recovery.failed else result
+                actions = self.machine.fence_returned_primary(self._newest.snapshot(), utc_now(), other)
             elif isinstance(result, list):
-                actions = self._machine.resume(self._newest.snapshot(), utc_now(), result)
+                actions = self.machine.resume(self._newest.snapshot(), utc_now(), result)
             elif isinstance(result, _BesidePurge):
                 actions = self._begin_purge(result)
             else:
-                actions = self._machine.handle_result(result, self._newest.snapshot(), utc_now())
+                actions = self.machine.handle_result(result, self._newest.snapshot(), utc_now())
                 for purge in [purge for purge in self._purges or () if purge.number == result.number]:
                     self._end_purge(purge, next(step for step in self.recovery.steps if step.number == purge.number))
         return actions
@@ -680,42 +543,42 @@ class RecoveryRunner:
     async def _record(self, actions: Actions) -> None:
         begins = any(step.state is StepState.RUNNING for step in actions.record)
         self._propose(actions)
-        recovery, notes = self._machine.recovery, self._notes_of(actions.record)
-        await self._repeat(lambda: self._node.consensus.record(recovery, actions.record, notes), begins=begins)
+        recovery, notes = self.machine.recovery, self._notes_of(actions.record)
+        await self.repeat(lambda: self.node.consensus.record(recovery, actions.record, notes), begins=begins)
 
     @property
-    def _record_of_cluster(self) -> ClusterRecord | None:
-        return self._node.state.primaries.get(self.recovery.cluster_id)
+    def record_of_cluster(self) -> ClusterRecord | None:
+        return self.node.state.primaries.get(self.recovery.cluster_id)
 
     def _notes_of(self, steps: Sequence[Step]) -> list[MemberRecord]:
-        run = self._machine.run
-        return [*build_step_notes(run, steps), *build_purge_notes(self._record_of_cluster, run, steps)]
+        run = self.machine.run
+        return [*build_step_notes(run, steps), *build_purge_notes(self.record_of_cluster, run, steps)]
 
     def _propose(self, actions: Actions) -> None:
         self._pending.propose(actions.record, boottime_ns())
 
-    async def _repeat(self, write: Callable[[], Awaitable[T]], *, begins: bool = False) -> T:
+    async def repeat(self, write: Callable[[], Awaitable[T]], *, begins: bool = False) -> T:
         """Retry a journal write until it is answered or the lease is lost.
 
         A write that starts steps (`begins`) raises `LeaseLost` during a leadership transfer.
         """
         while True:
-            await self._require_lease()
+            await self.require_lease()
             if begins and self._guard.draining:
                 raise LeaseLost(_HANDED_OVER)
             try:
                 return await write()
             except JournalUnavailable as error:
-                log.info("recovery.journal_retry", extra={**_facts(self._machine.recovery), "problem": str(error)})
+                log.info("recovery.journal_retry", extra={**_facts(self.machine.recovery), "problem": str(error)})
                 await asyncio.sleep(_RETRY_S)
             except StaleFencingToken as error:
                 raise LeaseLost(str(error)) from None
 
     def _release(self) -> None:
-        recovery = self._machine.recovery
+        recovery = self.machine.recovery
         keys = {recovery.failed, *(candidate.instance for candidate in recovery.candidates)}
         keys |= self._prepared | {step.instance for step in recovery.steps if step.instance is not None}
-        self._node.executor.release(sorted(keys))
+        self.node.executor.release(sorted(keys))
 
 
 def _first(group: BaseExceptionGroup[ErrorT]) -> ErrorT:

@@ -7,11 +7,10 @@ log (rewind). It also keeps the option file of a MariaDB server.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from services.recovery.core.model.operations import WriteOptionFile
 from services.recovery.core.model.recovery import RecoveryOptions
@@ -28,11 +27,14 @@ from services.recovery.core.model.steps.fence import FenceCommand, FenceResult
 from services.recovery.core.model.steps.rescue import RescueCommand, RescueResult
 from services.recovery.core.model.steps.rewind import CheckRowsCommand, KillCommand, RewindCommand, RowsResult
 from services.recovery.core.procedures.engine.lease import LeaseGuard
-from services.recovery.ports import Agents, Executor
+from services.recovery.ports import Agents
 from services.shared.mysql.extra_transactions import Same
 from services.shared.mysql.gtid import GtidFormatError
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.key import InstanceKey
+
+if TYPE_CHECKING:
+    from services.recovery.controller.runner import RecoveryRunner
 
 _RECONNECT_S: Final = 4.0
 """Seconds that a recovery step waits for a host's agent to reconnect; an agent retries after 3.5 s."""
@@ -67,11 +69,11 @@ async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: Lease
     return StepResult(by_sql.number, StepState.DONE, summary, dead=by_sql.dead, gone=True)
 
 
-async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
+async def rescue(command: RescueCommand, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:
     """Have a replica fetch the transactions it lacks from the failed primary's binary log, served by the agent."""
     assert command.instance is not None
     began_s, number, primary = monotonic_s(), command.step.number, command.primary
-    replica = await executor.read(command.instance)
+    replica = await runner.node.executor.read(command.instance)
     has, start = get_executed(replica), find_search_start(replica, primary)
     if not replica.responds or has is None or start is None:
         error = replica.reading.error or "its position is not known"
@@ -80,7 +82,7 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, exec
         error = "its own transactions have sequence numbers that the primary may have used too"
         return RescueResult(number, StepState.FAILED, error=error, reading=replica)
     try:
-        offer = await agents.serve_log(primary.key, replica, start, command.timeout, guard)
+        offer = await runner.node.agents.serve_log(primary.key, replica, start, command.timeout, guard)
         logged = union(has, type(has).parse(offer.gtid_set))
     except (AgentFailed, GtidFormatError) as failure:
         return RescueResult(number, StepState.FAILED, error=f"the agent of {primary.key}: {failure}", reading=replica)
@@ -89,7 +91,9 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, exec
     )
     if offer.gtid_set:
         left = command.timeout - timedelta(seconds=0 if command.resets_on_progress else monotonic_s() - began_s)
-        result = await executor.execute(replace(command, instance=replica, offer=offer, timeout=left), guard)
+        result = await runner.node.executor.execute(
+            replace(command, instance=replica, offer=offer, timeout=left), guard
+        )
     if offer.doubt:
         state = StepState.FAILED if result.done else result.state
         outcome = result.outcome if offer.gtid_set else ""
@@ -99,43 +103,43 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, exec
     return RescueResult.of(result, offer, logged)
 
 
-async def kill(command: KillCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
+async def kill(command: KillCommand, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:
     """Have the agent kill a server whose commits wait for a semi-synchronous acknowledgement.
 
     Such a server confirms no commit to clients, so there is time to wait for its agent to reconnect.
     """
     assert command.instance is not None
-    server, waiting = command.instance.key, await executor.execute(command, guard)
+    server, waiting = command.instance.key, await runner.node.executor.execute(command, guard)
     if not waiting.done:
         return waiting
-    await await_agent(server, agents)
+    await await_agent(server, runner.node.agents)
     try:
-        outcome, _ = await agents.fence(server, guard, kill=True)
+        outcome, _ = await runner.node.agents.fence(server, guard, kill=True)
     except AgentFailed as failure:
         return StepResult(waiting.number, StepState.FAILED, error=f"its agent did not kill it: {failure}")
     return replace(waiting, outcome=f"{waiting.outcome}, so its agent has ended it: {outcome}", gone=True)
 
 
-async def rewind(command: RewindCommand, guard: LeaseGuard, agents: Agents, _: Executor) -> StepResult:
+async def rewind(command: RewindCommand, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:
     recovery = command.recovery
     try:
-        file = await agents.rewind(recovery.failed, recovery.recovery_id, recovery.rewound, guard)
+        file = await runner.node.agents.rewind(recovery.failed, recovery.recovery_id, recovery.rewound, guard)
     except AgentFailed as failure:
         return StepResult(command.step.number, StepState.FAILED, error=f"its agent has confirmed no rewind: {failure}")
     export = format_tail_export_command(recovery.failed, recovery.recovery_id)
     return command.done(f"cut {recovery.rewound} from its binary log; {export} fetches them from {file}")
 
 
-async def check_rows(command: CheckRowsCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
+async def check_rows(command: CheckRowsCommand, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:
     """Check that a server's tables lack the row changes of the transactions that were cut from its binary log."""
     assert command.instance is not None
-    await await_agent(command.instance.key, agents)
+    await await_agent(command.instance.key, runner.node.agents)
     try:
-        tail = await agents.read_tail(command.instance.key, command.rewind_id)
+        tail = await runner.node.agents.read_tail(command.instance.key, command.rewind_id)
     except AgentFailed as failure:
         kind = RowsResult if isinstance(failure, AgentRefused) else StepResult
         return kind(command.step.number, StepState.FAILED, error=f"its agent has not sent them: {failure}")
-    return await executor.execute(replace(command, tail=tail), guard)
+    return await runner.node.executor.execute(replace(command, tail=tail), guard)
 
 
 async def write_option_file(command: Command, guard: LeaseGuard, agents: Agents) -> StepResult:
@@ -155,12 +159,3 @@ async def await_agent(server: InstanceKey, agents: Agents, timeout_s: float = _R
     deadline_s = monotonic_s() + timeout_s
     while not agents.watches(server) and monotonic_s() < deadline_s:  # noqa: ASYNC110  Silence has no event.
         await asyncio.sleep(_POLL_S)
-
-
-WITH_AGENT: Final[Mapping[type[Command], Callable[[Any, LeaseGuard, Agents, Executor], Awaitable[StepResult]]]] = {
-    RescueCommand: rescue,
-    KillCommand: kill,
-    RewindCommand: rewind,
-    CheckRowsCommand: check_rows,
-}
-"""The handlers of the steps that need the agent on a server's host, by command type."""

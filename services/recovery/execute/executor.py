@@ -18,7 +18,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from itertools import chain
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
@@ -29,67 +29,28 @@ from services.recovery.core.model.servers.inventory import Table
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.model.steps.applier import ApplierCommand
-from services.recovery.core.model.steps.apply import ApplyCommand
-from services.recovery.core.model.steps.attach import AttachCommand
-from services.recovery.core.model.steps.block import AwaitWritesCommand, BlockCommand
+from services.recovery.core.model.steps.catalogue import resolve_handlers
 from services.recovery.core.model.steps.catch_up import CatchUpCommand
-from services.recovery.core.model.steps.change import ChangeCommand, UndoCommand
+from services.recovery.core.model.steps.change import ChangeCommand
 from services.recovery.core.model.steps.command import Command, StepResult
-from services.recovery.core.model.steps.configure import ConfigureCommand, SemiSyncCommand
-from services.recovery.core.model.steps.demote import DemoteCommand
-from services.recovery.core.model.steps.detach import DetachCommand
 from services.recovery.core.model.steps.fence import FenceCommand, FenceResult
 from services.recovery.core.model.steps.freeze import FreezeCommand
-from services.recovery.core.model.steps.log_in import LogInCommand
-from services.recovery.core.model.steps.preflight import PreflightCommand
-from services.recovery.core.model.steps.promote import PromoteCommand
-from services.recovery.core.model.steps.read_only import MakeReadOnlyCommand, MakeWritableCommand
 from services.recovery.core.model.steps.rebuild import (
-    CompareCommand,
-    CopyCommand,
     DataCommand,
-    ExportCommand,
-    InventoryCommand,
-    PrepareCommand,
 )
-from services.recovery.core.model.steps.reconnect import ReconnectCommand
-from services.recovery.core.model.steps.repoint import RepointCommand
-from services.recovery.core.model.steps.rescue import EndRescueCommand, RescueCommand
-from services.recovery.core.model.steps.restore import RestoreCommand
-from services.recovery.core.model.steps.rewind import CheckRowsCommand, KillCommand
-from services.recovery.core.model.steps.suspend import SuspendCommand
-from services.recovery.core.model.steps.upstream import UpstreamCommand
+from services.recovery.core.model.steps.rescue import RescueCommand
+from services.recovery.core.model.steps.rewind import KillCommand
 from services.recovery.core.model.steps.verify import VerifyCommand
 from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.execute.adapter import Adapter, Threads
-from services.recovery.execute.apply import apply
-from services.recovery.execute.attach import attach
-from services.recovery.execute.block import await_writes, block
-from services.recovery.execute.catch_up import catch_up
-from services.recovery.execute.change import change
 from services.recovery.execute.commits import why_no_commits
-from services.recovery.execute.configure import configure, semi_sync
-from services.recovery.execute.demote import demote
-from services.recovery.execute.detach import detach
-from services.recovery.execute.fence import fence, is_still_stalled
-from services.recovery.execute.freeze import freeze
-from services.recovery.execute.log_in import log_in
-from services.recovery.execute.preflight import preflight
-from services.recovery.execute.promote import promote
-from services.recovery.execute.read_only import make_read_only, make_writable
-from services.recovery.execute.rebuild import clone, compare_copy, donor_account, export, prepare, take_inventory
-from services.recovery.execute.reconnect import reconnect
-from services.recovery.execute.repoint import repoint
-from services.recovery.execute.rescue import end_rescue, rescue
-from services.recovery.execute.restore import restore
-from services.recovery.execute.rewind import check_rows, find_waiting_commits
+from services.recovery.execute.fence import is_still_stalled
+from services.recovery.execute.rebuild import donor_account
 from services.recovery.execute.session import Session
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.slots import IdleSessions, SessionSlot
-from services.recovery.execute.suspend import suspend
 from services.recovery.execute.unacknowledged import CountsBeforeFences
-from services.recovery.execute.upstream import change_upstreams
 from services.recovery.execute.verify import verify
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, TimeLimit, is_back_before, is_transient
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
@@ -116,40 +77,9 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-_EXECUTORS: Final[Mapping[type[Command], Callable[[Any], StepResult]]] = {
-    PreflightCommand: preflight,
-    FenceCommand: fence,
-    AwaitWritesCommand: await_writes,
-    DemoteCommand: demote,
-    LogInCommand: log_in,
-    BlockCommand: block,
-    FreezeCommand: freeze,
-    RescueCommand: rescue,
-    EndRescueCommand: end_rescue,
-    KillCommand: find_waiting_commits,
-    CheckRowsCommand: check_rows,
-    SemiSyncCommand: semi_sync,
-    ConfigureCommand: configure,
-    UpstreamCommand: change_upstreams,
-    SuspendCommand: suspend,
-    CatchUpCommand: catch_up,
-    ApplyCommand: apply,
-    PromoteCommand: promote,
-    MakeReadOnlyCommand: make_read_only,
-    MakeWritableCommand: make_writable,
-    RepointCommand: repoint,
-    AttachCommand: attach,
-    InventoryCommand: take_inventory,
-    PrepareCommand: prepare,
-    ExportCommand: export,
-    CopyCommand: clone,
-    CompareCommand: compare_copy,
-    RestoreCommand: restore,
-    DetachCommand: detach,
-    ChangeCommand: change,
-    UndoCommand: change,
-    ReconnectCommand: reconnect,
-}
+_SQL_HANDLERS: Final[Mapping[type[Command], Callable[[AnyWork], StepResult]]] = resolve_handlers(
+    "services.recovery.execute", lambda command: command.sql_handler
+)
 _HUNG_CONNECT_TIMEOUT: Final = timedelta(seconds=15)
 """Longest wait for a hung server to accept a connection, before a new attempt."""
 _HUNG_SERVER_TIMEOUT: Final = timedelta(hours=1)
@@ -294,7 +224,7 @@ class StepExecutor:
         """Run a command, or return its result if it was already run."""
         if isinstance(command, VerifyCommand):
             return await verify(command, self.read, self._why_no_commits, self._settings.limits.connect_wait)
-        if type(command) not in _EXECUTORS:
+        if type(command) not in _SQL_HANDLERS:
             problem = "this version cannot run such a step"
             return StepResult(command.step.number, StepState.FAILED, error=problem, remaining=command.step.statements)
         if isinstance(command, FenceCommand) and command.interrupts:
@@ -597,7 +527,7 @@ def _run(work: AnyWork) -> StepResult:
     try:
         if work.guard.older_until_ns is not None:
             work.session.take(work.guard)
-        return _EXECUTORS[type(work.command)](work)
+        return _SQL_HANDLERS[type(work.command)](work)
     except StepFailed as failed:
         _require_new_privileges(work.session, failed.refusal)
         return work.result_of(failed)

@@ -20,7 +20,7 @@ from services.recovery.core.model.hooks import (
     OnFailure,
     RunProgram,
 )
-from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.command import Command, StepResult
 from services.recovery.core.model.steps.hook import HookCommand
 from services.recovery.core.procedures.engine.lease import LeaseGuard
@@ -85,7 +85,13 @@ async def _call_no_hook(call: HookCall) -> HookOutcome:
     return HookOutcome(False, f"this node cannot call {call.hook.subject}")
 
 
+async def _run_nothing(command: Command, _: LeaseGuard) -> StepResult:
+    return StepResult(command.step.number, StepState.FAILED, error="this node cannot run such a step")
+
+
 class _NoRouters:
+    execute = staticmethod(_run_nothing)
+
     def exist(self, cluster_id: str) -> bool:
         return False
 
@@ -98,7 +104,9 @@ class _NoRouters:
         pass
 
 
-NO_SIDE_EFFECT_HANDLERS: Final = SideEffectHandlers(NO_HOOKS, (), {}, _call_no_hook, _NoRouters())
+NO_SIDE_EFFECT_HANDLERS: Final = SideEffectHandlers(
+    NO_HOOKS, (), _run_nothing, _run_nothing, _call_no_hook, _NoRouters()
+)
 
 
 def hook(
@@ -117,11 +125,11 @@ def side_effect_handlers(
     companion: FakeCompanion, *hooks: Hook, stores: Sequence[str] = (), detection_may_veto: bool = False
 ) -> SideEffectHandlers:
     """Return hooks and stores that one fake stands for."""
-    by_kind = {StepKind.HOOK: companion.execute, StepKind.STORE: companion.execute}
     return replace(
         NO_SIDE_EFFECT_HANDLERS,
         hooks=Hooks(hooks, detection_may_veto),
         stores=tuple(stores),
-        by_kind=by_kind,
+        run_hook=companion.execute,
+        update_store=companion.execute,
         call=companion.call,
     )

@@ -14,10 +14,14 @@ from primacy.recovery.v1 import policy_pb2
 from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item, policy_item, rule_item, setting_item, written
 from services.recovery.api.recovery_server import RecoveryServicer
+from services.recovery.controller.runner import RecoveryRunner
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.finding import BlockerKind
+from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.recovery import Acknowledgement, Recovery, RecoveryOptions
-from services.recovery.core.model.step import RecoveryState, StepKind
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
+from services.recovery.core.procedures.engine.machine import RecoveryMachine
+from services.recovery.core.procedures.run import Procedure, Run, execute
 from services.recovery.messages.convert import blocked_to_proto
 from services.shared.registry.items import FLEET, Scope
 from services.shared.registry.policy import LossRule, Mode
@@ -27,6 +31,7 @@ from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
+from tests.support.recovery.side_effect_handlers import FakeCompanion, hook, side_effect_handlers
 from tests.support.recovery.topologies import CLUSTER, READ, UNREADABLE, P, key, primary, record_of, replica, uuid
 
 ADA: Final = written("ada", "careful")
@@ -251,3 +256,21 @@ async def test_brake_lets_no_more_begin_at_once_than_the_fleet_may_have_and_ackn
         node.consensus.records[first.recovery_id] = replace(record, recovery=noted, log_index=record.log_index + 1)
         node.echo()
         await eventually(lambda: len(node.consensus.records) == 2, within=5)
+
+
+async def test_rebuild_hook_is_not_called_once_the_mode_is_observe() -> None:
+    companion, restore = FakeCompanion(), hook(HookPoint.REBUILD, "restore")
+    node = Node(dead_primary(), side_effect_handlers=side_effect_handlers(companion, restore))
+    copy = Step(0, StepKind.COPY, key("b"), source=key("a"), subject=restore.subject, hold=timedelta(seconds=30))
+
+    def copy_only(run: Run) -> Procedure[None]:
+        node.apply_registry(policy(Mode.OBSERVE))
+        run.end(RecoveryState.FAILED, (yield from execute(copy)).error)
+
+    rebuild = Recovery(REQUEST, RecoveryKind.REBUILD, CLUSTER, key("b"), started_by="ada", fencing_token=7)
+    machine = RecoveryMachine(rebuild, node.app.node.cluster(CLUSTER), procedure=copy_only)
+    runner = RecoveryRunner(node.app.node, machine, node.lease.guard())
+    await runner.perform(await runner.register(timedelta()))
+
+    assert companion.commands == []
+    assert runner.recovery.error.startswith("not sent: the mode is `observe`")

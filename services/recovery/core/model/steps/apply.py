@@ -18,6 +18,7 @@ class ApplyCommand(ApplierCommand):
     """Start the applier of a replica, and wait until it has applied what the replica has received."""
 
     kind = StepKind.APPLY
+    sql_handler = "apply.apply"
     hold = timedelta(seconds=20)
     phase = "apply"
 

@@ -43,6 +43,7 @@ class AttachCommand(ChannelCommand):
     """Make a read-only server a replica of the primary, and check that it applies."""
 
     kind = StepKind.ATTACH
+    sql_handler = "attach.attach"
     hold = timedelta(seconds=30)
 
     @classmethod

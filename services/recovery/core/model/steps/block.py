@@ -34,6 +34,7 @@ class AwaitWritesCommand(Command):
     """
 
     kind = StepKind.AWAIT_WRITES
+    sql_handler = "block.await_writes"
     shows_progress = True
 
     young_for: timedelta = timedelta()
@@ -64,6 +65,8 @@ class BlockCommand(Command):
     """
 
     kind = StepKind.BLOCK
+    handler = "handlers.block"
+    sql_handler = "block.block"
     hold = timedelta(seconds=15)
     phase = "block"
 

@@ -24,6 +24,7 @@ class CatchUpCommand(ApplierCommand):
     """
 
     kind = StepKind.CATCH_UP
+    sql_handler = "catch_up.catch_up"
     hold = timedelta(seconds=20)
     phase = "catch_up"
 

@@ -16,6 +16,7 @@ class ChangeCommand(Command):
     """Run the operations of the step in order."""
 
     kind = StepKind.CHANGE
+    sql_handler = "change.change"
     hold = timedelta(seconds=30)
 
 
@@ -23,6 +24,7 @@ class UndoCommand(Command):
     """Run the operations that undo a change."""
 
     kind = StepKind.UNDO
+    sql_handler = "change.change"
     hold = timedelta(seconds=30)
 
 

@@ -109,6 +109,10 @@ class Command:
     """
 
     kind: ClassVar[StepKind]
+    handler: ClassVar[str] = "handlers.run_on_server"
+    """The coroutine in `controller/` that runs the step, as `module.function`. The core must not import it."""
+    sql_handler: ClassVar[str] = ""
+    """The function in `execute/` that sends its statements in a thread, as `module.function`; empty = there is none."""
     hold: ClassVar[timedelta | None] = None
     """The default hold for this kind of step, at most 30 s. `Step.hold` overrides it."""
     phase: ClassVar[str] = ""

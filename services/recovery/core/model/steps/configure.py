@@ -26,6 +26,7 @@ class ConfigureCommand(Command):
     """Change settings of a server; the step's `purpose` names them."""
 
     kind = StepKind.CONFIGURE
+    sql_handler = "configure.configure"
     hold = timedelta(seconds=30)
     is_guarded = False  # This step stops an applier only after the whole relay log is applied.
 
@@ -79,6 +80,7 @@ class SemiSyncCommand(Command):
     """Enable or disable the semi-sync wait of a server after a promotion."""
 
     kind = StepKind.SEMI_SYNC
+    sql_handler = "configure.semi_sync"
     hold = timedelta(seconds=20)
 
 

@@ -19,6 +19,7 @@ class DemoteCommand(Command):
     """Configure the channel without starting it."""
 
     kind = StepKind.DEMOTE
+    sql_handler = "demote.demote"
     hold = timedelta(seconds=20)
     phase = "prepare"
 

@@ -19,6 +19,7 @@ class DetachCommand(Command):
     """Disconnect a lost replica from its former source, or remove the channels of a new primary or rebuilt server."""
 
     kind = StepKind.DETACH
+    sql_handler = "detach.detach"
     hold = timedelta(seconds=20)
 
     @classmethod

@@ -50,6 +50,8 @@ class FenceCommand(Command):
     """
 
     kind = StepKind.FENCE
+    handler = "handlers.fence"
+    sql_handler = "fence.fence"
     hold = timedelta(seconds=5)
     probes = True
 

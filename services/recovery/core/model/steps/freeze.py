@@ -27,6 +27,8 @@ class FreezeCommand(Command):
     """
 
     kind = StepKind.FREEZE
+    handler = "handlers.freeze"
+    sql_handler = "freeze.freeze"
     hold = timedelta(seconds=15)
     probes = True
     is_dispensable = True

@@ -14,6 +14,7 @@ class HookCommand(Command):
     """Call a hook."""
 
     kind = StepKind.HOOK
+    handler = "handlers.call_hook"
 
     call: HookCall
 

@@ -36,6 +36,7 @@ class LogInCommand(Command):
     """Connect a server to the target."""
 
     kind = StepKind.LOG_IN
+    sql_handler = "log_in.log_in"
     hold = timedelta(seconds=30)
     phase = "prepare"
 

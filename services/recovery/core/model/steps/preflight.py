@@ -16,6 +16,7 @@ class PreflightCommand(Command):
     """Check the requirements of a switchover on a server, or read its configuration."""
 
     kind = StepKind.PREFLIGHT
+    sql_handler = "preflight.preflight"
     probes = True
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
@@ -38,6 +39,8 @@ class PreflightResult(StepResult):
 
 class BacklogCommand(PreflightCommand):
     """Compare a replica's free space with the binary logs of the step's source that it has yet to apply."""
+
+    handler = "handlers.check_backlog"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -27,6 +27,7 @@ class PromoteCommand(Command):
     """Remove the replication of a replica, and make it writable unless the writes of its cluster are closed."""
 
     kind = StepKind.PROMOTE
+    sql_handler = "promote.promote"
     hold = timedelta(seconds=20)
     phase = "promote"
     promotes = True

@@ -16,6 +16,7 @@ class PublishCommand(Command):
     """Name the new primary in the directory."""
 
     kind = StepKind.PUBLISH
+    handler = "handlers.publish"
     phase = "publish"
     needs_intent = False
     ends_alone = True  # Key-value stores and hooks must not wait for a slow re-point.
@@ -35,6 +36,7 @@ class StoreCommand(Command):
     """Write the new primary to the key-value store that the step's `subject` names."""
 
     kind = StepKind.STORE
+    handler = "handlers.update_store"
     hold = timedelta(seconds=10)
 
 
@@ -42,6 +44,7 @@ class RouteCommand(Command):
     """Wait until every known router has the new primary."""
 
     kind = StepKind.ROUTE
+    handler = "handlers.await_routers"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

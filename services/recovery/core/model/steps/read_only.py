@@ -14,6 +14,7 @@ class MakeReadOnlyCommand(Command):
     """Set `read_only` on a replica that was left writable."""
 
     kind = StepKind.MAKE_READ_ONLY
+    sql_handler = "read_only.make_read_only"
     hold = timedelta(seconds=10)
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
@@ -29,4 +30,5 @@ class MakeWritableCommand(Command):
     """Make a read-only primary writable."""
 
     kind = StepKind.MAKE_WRITABLE
+    sql_handler = "read_only.make_writable"
     hold = timedelta(seconds=10)

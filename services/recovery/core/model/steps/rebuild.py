@@ -35,6 +35,7 @@ class InventoryCommand(DataCommand):
     """List the tables of a donor."""
 
     kind = StepKind.INVENTORY
+    sql_handler = "rebuild.take_inventory"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,6 +49,8 @@ class PrepareCommand(ChannelCommand):
     """Check that a server can be copied and attached, and install the plugins for that."""
 
     kind = StepKind.PREPARE
+    handler = "handlers.prepare"
+    sql_handler = "rebuild.prepare"
     hold = timedelta(seconds=30)
 
 
@@ -56,6 +59,7 @@ class ExportCommand(DataCommand):
     """Write a server's errant transactions to files. `rewound` and `rewind_id` come from its member record."""
 
     kind = StepKind.EXPORT
+    sql_handler = "rebuild.export"
 
     rewound: str = ""
     rewind_id: str = ""
@@ -68,6 +72,8 @@ class CopyCommand(DataCommand):
     """
 
     kind = StepKind.COPY
+    handler = "handlers.copy"
+    sql_handler = "rebuild.clone"
     hold = timedelta(seconds=30)
 
     def begin(self, run: RunState) -> Command:
@@ -97,6 +103,8 @@ class CopyCommand(DataCommand):
 class CopyByHookCommand(CopyCommand, HookCommand):
     """A copy that the `rebuild` hook makes."""
 
+    handler = "handlers.copy_by_hook"
+
 
 def build_skipped_copy_result(number: int, reason: str) -> StepResult:
     """Return the result of a copy that has deleted nothing; see `Recovery.begun_copy`."""
@@ -118,6 +126,7 @@ class CompareCommand(DataCommand):
     """
 
     kind = StepKind.COMPARE
+    sql_handler = "rebuild.compare_copy"
 
     is_clone: bool = True
     donor: Inventory | None = None

@@ -24,6 +24,7 @@ class ReconnectCommand(Command):
     """Restart the IO thread of a replica, unless that would delete its relay log: see `why_not_reconnect`."""
 
     kind = StepKind.RECONNECT
+    sql_handler = "reconnect.reconnect"
     hold = timedelta(seconds=15)
 
 

@@ -42,6 +42,7 @@ class RepointCommand(ApplierCommand):
     """
 
     kind = StepKind.REPOINT
+    sql_handler = "repoint.repoint"
     hold = timedelta(seconds=30)
     phase = "repoint"
 

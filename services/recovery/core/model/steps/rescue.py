@@ -27,6 +27,8 @@ class RescueCommand(Command):
     """
 
     kind = StepKind.RESCUE
+    handler = "with_agents.rescue"
+    sql_handler = "rescue.rescue"
     hold = timedelta(seconds=30)
     phase = "rescue"
     shows_progress = True
@@ -93,6 +95,7 @@ class EndRescueCommand(Command):
     """Remove the temporary channel."""
 
     kind = StepKind.END_RESCUE
+    sql_handler = "rescue.end_rescue"
     hold = timedelta(seconds=30)
     phase = "rescue"
 

@@ -15,6 +15,7 @@ class RestoreCommand(Command):
     """Undo the changes of earlier steps, with the operations recorded in their intents."""
 
     kind = StepKind.RESTORE
+    sql_handler = "restore.restore"
     hold = timedelta(seconds=20)
     phase = "restore"
     is_dispensable = True

@@ -21,6 +21,8 @@ class KillCommand(Command):
     """
 
     kind = StepKind.KILL
+    handler = "with_agents.kill"
+    sql_handler = "rewind.find_waiting_commits"
     hold = timedelta(seconds=10)
 
     process: int
@@ -31,6 +33,7 @@ class RewindCommand(Command):
     """Order an agent to save the transactions `Recovery.rewound`, and to cut them from the log before mysqld starts."""
 
     kind = StepKind.REWIND
+    handler = "with_agents.rewind"
     hold = timedelta(seconds=10)
 
     def assume(self, dry_run: DryRun) -> StepResult:
@@ -48,6 +51,8 @@ class CheckRowsCommand(DataCommand):
     """
 
     kind = StepKind.CHECK_ROWS
+    handler = "with_agents.check_rows"
+    sql_handler = "rewind.check_rows"
 
     rewind_id: str
     has_failed: bool = False

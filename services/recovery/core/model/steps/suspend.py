@@ -20,6 +20,7 @@ class SuspendCommand(Command):
     """Make a primary read-only. Its waiting commits end only after their clients are disconnected."""
 
     kind = StepKind.SUSPEND
+    sql_handler = "suspend.suspend"
     hold = timedelta(seconds=20)
 
     @classmethod

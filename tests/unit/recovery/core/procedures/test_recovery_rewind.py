@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -214,7 +215,8 @@ async def test_a_silent_agent_repeats_the_check_of_the_rows_and_a_refusal_fails_
     assert isinstance(command, CheckRowsCommand)
 
     command = replace(command, instance=old)
-    result = await with_agents.check_rows(command, FakeLease(7).guard(), agents, FakeExecutor(FakeFleet()))
+    runner = SimpleNamespace(node=SimpleNamespace(agents=agents, executor=FakeExecutor(FakeFleet())))
+    result = await with_agents.check_rows(command, FakeLease(7).guard(), runner)
     with pytest.raises(Abort if is_repeated else StopIteration):
         procedure.send([result])
 
