@@ -35,7 +35,7 @@ from services.shared.topology.role import Role
 
 def instance_to_bytes(instance: Instance) -> bytes:
     """Return an instance encoded for a response."""
-    return instance_to_proto(instance).SerializeToString()
+    return answered_instance_to_proto(instance).SerializeToString()
 
 
 def instance_to_state(instance: Instance) -> bytes:
@@ -154,12 +154,25 @@ _BASIC_INSTANCE: Final = frozenset(
     }
 )
 _BASIC_READING: Final = frozenset({"last_check_valid", "error"})
-_BASIC_CHANNEL: Final = frozenset({"name", "source", "io_state", "sql_state", "io_error", "sql_error", "lag"})
+_BASIC_CHANNEL: Final = frozenset(
+    {"name", "source", "io_state", "sql_state", "io_error", "sql_error", "lag", "known_lag"}
+)
+
+
+def answered_instance_to_proto(instance: Instance) -> topology_pb2.Instance:
+    """Return an instance as a message for clients: with the facts that they would otherwise have to derive."""
+    message = instance_to_proto(instance)
+    if instance.channels or instance.upstreams:
+        fields = (*message.channels[:], *message.upstreams[:])
+        for field, channel in zip(fields, (*instance.channels, *instance.upstreams), strict=True):
+            if (lag := channel.known_lag) is not None:
+                field.known_lag.FromTimedelta(lag)
+    return message
 
 
 def basic_instance_to_proto(instance: Instance) -> topology_pb2.Instance:
     """Return an instance as message in `INSTANCE_VIEW_BASIC`."""
-    message = instance_to_proto(instance)
+    message = answered_instance_to_proto(instance)
     _keep_only(message, _BASIC_INSTANCE)
     _keep_only(message.reading, _BASIC_READING)
     for channel in message.channels:

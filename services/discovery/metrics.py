@@ -77,14 +77,14 @@ def _poll(app: DiscoveryApp) -> Values:
 
 
 def _up(instance: Instance) -> Observation:
-    return Observation(int(instance.reading.last_check_valid), _names(instance))
+    return Observation(int(instance.responds), _names(instance))
 
 
 def _lags(instances: Iterable[Instance]) -> Values:
     for instance in instances:
         for channel in instance.channels_in_use:
-            if channel.lag is not None and instance.reading.last_check_valid:
-                yield Observation(channel.lag.total_seconds(), {**_names(instance), "channel": channel.name})
+            if (lag := channel.known_lag) is not None and instance.responds:
+                yield Observation(lag.total_seconds(), {**_names(instance), "channel": channel.name})
 
 
 def _names(instance: Instance) -> dict[str, str]:

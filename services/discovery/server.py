@@ -48,7 +48,7 @@ from services.shared.runtime.rpc.status import ErrorRule, ErrorTable
 from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.security.roles import Role
 from services.shared.runtime.watching import WatchEnded, Watcher
-from services.shared.topology.convert import cluster_to_proto, instance_to_proto, key_to_proto, snapshot_to_proto
+from services.shared.topology.convert import cluster_to_proto, key_to_proto, snapshot_to_proto
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -92,7 +92,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         """Probe a server and all servers reachable from it."""
         instance, discovered = await self._app.discover(key_from_request(request.instance, "instance"))
         return pb.DiscoverResponse(
-            instance=instance_to_proto(instance),
+            instance=convert.answered_instance_to_proto(instance),
             found=convert.endpoints_to_proto(discovered),
             refused=refused_to_proto(self._app.refused_around(discovered)),
         )
@@ -107,7 +107,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
     async def Refresh(self, request: pb.RefreshRequest, context: Context) -> pb.RefreshResponse:
         """Probe one known instance."""
         instance = await self._app.refresh(key_from_request(request.instance, "instance"))
-        return pb.RefreshResponse(instance=instance_to_proto(instance))
+        return pb.RefreshResponse(instance=convert.answered_instance_to_proto(instance))
 
     async def Forget(self, request: pb.ForgetRequest, context: Context) -> pb.ForgetResponse:
         """Forget an instance."""
@@ -123,7 +123,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
     async def GetInstance(self, request: pb.GetInstanceRequest, context: Context) -> pb.GetInstanceResponse:
         """Return one instance."""
         instance = self._app.instance(key_from_request(request.instance, "instance"))
-        return pb.GetInstanceResponse(instance=instance_to_proto(instance))
+        return pb.GetInstanceResponse(instance=convert.answered_instance_to_proto(instance))
 
     async def ListInstances(self, request: pb.ListInstancesRequest, context: Context) -> pb.ListInstancesResponse:
         """Return one page of instances."""
@@ -131,7 +131,11 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         page, next_token = page_of(
             instances, lambda instance: _key_order(instance.key), request.page_size, request.page_token
         )
-        to_proto = instance_to_proto if request.view == pb.INSTANCE_VIEW_FULL else convert.basic_instance_to_proto
+        to_proto = (
+            convert.answered_instance_to_proto
+            if request.view == pb.INSTANCE_VIEW_FULL
+            else convert.basic_instance_to_proto
+        )
         return pb.ListInstancesResponse(instances=list(map(to_proto, page)), next_page_token=next_token)
 
     async def GetCluster(self, request: pb.GetClusterRequest, context: Context) -> pb.GetClusterResponse:

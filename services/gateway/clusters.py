@@ -11,13 +11,12 @@ import contextlib
 import enum
 import logging
 from collections.abc import Sequence
-from datetime import UTC, timedelta
+from datetime import timedelta
 from typing import Final
 
 import grpc
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
-from primacy.topology.v1 import topology_pb2
 
 from services.gateway.addresses import routed_address
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
@@ -26,8 +25,10 @@ from services.gateway.quorum import QuorumCheck
 from services.shared.replication.data_age import DownPrimary, down_primary
 from services.shared.replication.readiness import Readiness, readiness_of
 from services.shared.runtime.clock import monotonic_s
-from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.convert import snapshot_from_proto
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import is_address
+from services.shared.topology.snapshot import TopologySnapshot
 
 log = logging.getLogger(__name__)
 
@@ -87,7 +88,7 @@ class ClusterFollower:
         self._quorum = quorum
         self._directory = directory
         self._discovery = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
-        self.members: dict[str, topology_pb2.Instance] | None = None
+        self.members: dict[str, Instance] | None = None
         self.readiness: dict[str, Readiness] = {}
         self.down: DownPrimary | None = None
         self._down_at = self._read_at = float("-inf")
@@ -177,7 +178,7 @@ class ClusterFollower:
                     break
                 await asyncio.sleep(pause_s)
 
-    async def _read(self) -> topology_pb2.TopologySnapshot:
+    async def _read(self) -> TopologySnapshot:
         request = pb.GetTopologyRequest(cluster=self._primary.cluster_id)
         requested_at = monotonic_s()
         try:
@@ -186,9 +187,9 @@ class ClusterFollower:
             self._note_read(requested_at)
         if self.members is None:
             self._directory.notify_change()
-        self.members = {plain(member.endpoint): member for member in response.snapshot.instances}
-        snapshot_time, now = response.snapshot.snapshot_time.ToDatetime(UTC), monotonic_s()
-        servers = {endpoint: instance_from_proto(member) for endpoint, member in self.members.items()}
+        snapshot = snapshot_from_proto(response.snapshot)
+        self.members = servers = {plain(str(key)): server for key, server in snapshot.instances.items()}
+        snapshot_time, now = snapshot.snapshot_time, monotonic_s()
         self.readiness = {endpoint: readiness_of(server) for endpoint, server in servers.items()}
         addresses = {endpoint: routed_address(server) for endpoint, server in servers.items()}
         if addresses != self._addresses:
@@ -202,20 +203,21 @@ class ClusterFollower:
             self._down_at = now
         for endpoint, member in self.members.items():
             lag = timedelta() if endpoint == self._primary.endpoint else self.readiness[endpoint].data_age(self.down)
-            if lag is not None:
-                age = snapshot_time - member.reading.last_seen_time.ToDatetime(UTC) + lag
+            if lag is not None and snapshot_time and (seen_time := member.reading.last_seen_time):
+                age = snapshot_time - seen_time + lag
                 self._current_at[endpoint] = now - age.total_seconds()
-        return response.snapshot
+        return snapshot
 
     async def _verify(self, probe_s: float) -> None:
         """Probe the replicas that matter, because their routine probes are too rare, and record the result."""
         self._quorum.request()
-        members = self.members.values() if self.members else (await self._read()).instances
-        await self._probe([member.endpoint for member in list_members_to_probe(self._primary, members)], probe_s)
+        members = (self.members or (await self._read()).instances).values()
+        await self._probe([str(member.key) for member in list_members_to_probe(self._primary, members)], probe_s)
         requested_at = monotonic_s()
         snapshot = await self._read()
         contact_at, tolerated = self._directory.leader_contact_at, timedelta(seconds=self._tolerated_s())
-        snapshot_time = snapshot.snapshot_time.ToDatetime(UTC)
+        snapshot_time = snapshot.snapshot_time
+        assert snapshot_time is not None
         lost_before = None
         if contact_at is not None:
             lost_before = snapshot_time - timedelta(seconds=monotonic_s() - contact_at) - tolerated

@@ -8,51 +8,47 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-
-from primacy.topology.v1 import topology_pb2
+from typing import Final
 
 from services.gateway.directory import PublishedPrimary, plain
 from services.shared.registry.durability import never_falls_back, why_not_in_force
 from services.shared.registry.policy import Policy
-from services.shared.topology.convert import role_from_proto
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.role import REPLACED
 from services.shared.topology.server import WaitCause
+from services.shared.topology.snapshot import TopologySnapshot
+
+_NEVER: Final = datetime.min.replace(tzinfo=UTC)
 
 
-def _find_possible_successors(
-    primary: PublishedPrimary, members: Iterable[topology_pb2.Instance]
-) -> list[topology_pb2.Instance]:
+def _find_possible_successors(primary: PublishedPrimary, members: Iterable[Instance]) -> list[Instance]:
     """Return the members that nodes in another site could promote, or have promoted."""
     return [
         member
         for member in members
-        if primary.endpoint not in _names(member) and not member.HasField("group") and _can_succeed(member)
+        if primary.endpoint not in _names(member) and member.group is None and _can_succeed(member)
     ]
 
 
-def list_members_to_probe(
-    primary: PublishedPrimary, members: Collection[topology_pb2.Instance]
-) -> list[topology_pb2.Instance]:
+def list_members_to_probe(primary: PublishedPrimary, members: Collection[Instance]) -> list[Instance]:
     """Return the members to probe: the possible successors, and the members through which they replicate.
 
     For example, in db1 -> db2 -> db3, where db2 must not be promoted, only db2 shows that db1 is still followed.
     """
     probed = _find_possible_successors(primary, members)
     for replica in probed:  # The list grows by the sources of its members.
-        sources = {plain(channel.source) for channel in replica.channels}
+        sources = {plain(str(channel.source)) for channel in replica.channels}
         for member in members:
             if sources & _names(member) and primary.endpoint not in _names(member) and member not in probed:
                 probed.append(member)
     return probed
 
 
-def _can_succeed(member: topology_pb2.Instance) -> bool:
+def _can_succeed(member: Instance) -> bool:
     if _is_promoted(member):
         return True
-    awaits_rejoin = role_from_proto(member.role) in REPLACED and not _is_replica(member)
-    lacks_binary_log = member.HasField("log_bin") and not member.log_bin
-    return not (awaits_rejoin or lacks_binary_log or member.promotion_rule == topology_pb2.PROMOTION_RULE_MUST_NOT)
+    awaits_rejoin = member.role in REPLACED and not member.channels_in_use
+    return not (awaits_rejoin or member.lacks_binary_log or member.promotion_rule is PromotionRule.MUST_NOT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +66,7 @@ class Evidence:
 
 def evidence_about(
     primary: PublishedPrimary,
-    snapshot: topology_pb2.TopologySnapshot,
+    snapshot: TopologySnapshot,
     *,
     max_age: timedelta,
     grace: timedelta,
@@ -85,21 +81,23 @@ def evidence_about(
             ignored, provided that another replica still receives from the primary; otherwise its grace begins then.
             None = this node has had no leader since its start.
     """
-    members, now = snapshot.instances, snapshot.snapshot_time.ToDatetime(UTC)
+    members, now = snapshot.instances.values(), snapshot.snapshot_time or _NEVER
     # A node in a third site may never reach a server. That is no sign of a partition, so it counts like a stopped node.
     if all(_was_lost(member, lost_before) for member in members):
         return Evidence()
-    lost_before = lost_before or datetime.min.replace(tzinfo=UTC)
+    lost_before = lost_before or _NEVER
     successors = _find_possible_successors(primary, members)
     if not successors:
         return Evidence(followed_time=now)
-    fresh = [member for member in members if _missed_time(member) is None and now - _seen_time(member) <= max_age]
+    fresh = [
+        member for member in members if member.reading.first_missed_time is None and now - _seen_time(member) <= max_age
+    ]
     watched = [member for member in successors if not _was_lost(member, lost_before)]
     for member in watched:
         if member in fresh and _is_promoted(member):
-            return Evidence(f"{plain(member.endpoint)} accepts writes and has no source")
-        if (missed_time := _missed_time(member)) is not None and now - missed_time >= grace:
-            return Evidence(f"{plain(member.endpoint)} does not respond and may have been promoted")
+            return Evidence(f"{plain(str(member.key))} accepts writes and has no source")
+        if (missed_time := member.reading.first_missed_time) is not None and now - missed_time >= grace:
+            return Evidence(f"{plain(str(member.key))} does not respond and may have been promoted")
     if any(member not in fresh for member in watched):
         return Evidence()
     names = next((_names(member) for member in members if primary.endpoint in _names(member)), {primary.endpoint})
@@ -107,11 +105,12 @@ def evidence_about(
         _seen_time(member)
         for member in fresh
         for channel in member.channels
-        if channel.io_state == topology_pb2.THREAD_STATE_ON and plain(channel.source) in names
+        if channel.is_receiving and plain(str(channel.source)) in names
     ]
     if not connected_times:
         if any(
-            member not in fresh and _missed_time(member) is None for member in list_members_to_probe(primary, members)
+            member not in fresh and member.reading.first_missed_time is None
+            for member in list_members_to_probe(primary, members)
         ):
             return Evidence()  # The probe of a member between the primary and a successor is late.
         # Replicas that were stopped or lost before the quorum would not be connected to a working primary either.
@@ -136,33 +135,24 @@ def is_safe_to_keep(primary: Instance, members: Collection[Instance], policy: Po
     return not why_not_in_force(policy.durability, primary, members)
 
 
-def _seen_time(member: topology_pb2.Instance) -> datetime:
-    return member.reading.last_seen_time.ToDatetime(UTC)
+def _seen_time(member: Instance) -> datetime:
+    return member.reading.last_seen_time or _NEVER
 
 
-def _missed_time(member: topology_pb2.Instance) -> datetime | None:
-    return member.reading.first_missed_time.ToDatetime(UTC) if member.reading.HasField("first_missed_time") else None
-
-
-def _was_lost(member: topology_pb2.Instance, before: datetime | None) -> bool:
+def _was_lost(member: Instance, before: datetime | None) -> bool:
     """Return whether a member has missed every probe since before a time; with None, since any time."""
-    missed_time = _missed_time(member)
+    missed_time = member.reading.first_missed_time
     return missed_time is not None and (before is None or missed_time < before)
 
 
-def _names(member: topology_pb2.Instance) -> set[str]:
-    return {plain(endpoint) for endpoint in (member.endpoint, *member.other_endpoints)}
+def _names(member: Instance) -> set[str]:
+    return {plain(str(key)) for key in (member.key, *member.other_endpoints)}
 
 
-def _is_promoted(member: topology_pb2.Instance) -> bool:
-    return member.reading.last_check_valid and not member.read_only and not _is_replica(member)
+def _is_promoted(member: Instance) -> bool:
+    return member.responds and not member.read_only and not member.channels_in_use
 
 
-def _is_stopped(member: topology_pb2.Instance) -> bool:
+def _is_stopped(member: Instance) -> bool:
     """Return whether a read-only replica runs neither thread. A failover stops only the IO thread of its candidate."""
-    states = {state for channel in member.channels for state in (channel.io_state, channel.sql_state)}
-    return member.read_only and states == {topology_pb2.THREAD_STATE_OFF}
-
-
-def _is_replica(member: topology_pb2.Instance) -> bool:
-    return bool(member.channels) and not member.channels_left_over
+    return bool(member.read_only and member.channels) and all(channel.is_stopped for channel in member.channels)

@@ -12,8 +12,6 @@ from datetime import timedelta
 from typing import Final
 from urllib.parse import quote, unquote
 
-from primacy.topology.v1 import topology_pb2
-
 from services.gateway.clusters import ClusterFollower, Clusters, Standing
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.http import Receive, Request, Response, Send, read_body, while_connected
@@ -21,6 +19,7 @@ from services.gateway.routers import Question, Router, Routers
 from services.shared.replication.data_age import DEFAULT_MAX_LAG
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.config.values import parse_duration
+from services.shared.topology.instance import PromotionRule
 
 ROUTES: Final = "/routes/"
 _MAX_LAG: Final = f"{DEFAULT_MAX_LAG.total_seconds():g}s"
@@ -204,7 +203,7 @@ class Routing:
             endpoint
             for endpoint, member in (members or {}).items()
             if endpoint != primary.endpoint and endpoint not in distant and cluster.address_of(endpoint)
-            if member.promotion_rule != topology_pb2.PROMOTION_RULE_MUST_NOT
+            if member.promotion_rule is not PromotionRule.MUST_NOT
             if not cluster.readiness[endpoint].why_no_reads(max_lag, None)
         ]
 

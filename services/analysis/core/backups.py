@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import has_restarted
@@ -69,5 +69,5 @@ class Backups:
 
 
 def _only_receives(channel: ReplicationChannel) -> bool:
-    is_stopped = channel.sql_state is ThreadState.OFF and not channel.applier_errors
-    return is_stopped and channel.io_state is ThreadState.ON and not (channel.runs_until or channel.sql_delay)
+    is_stopped = channel.is_applier_stopped and not channel.applier_errors
+    return is_stopped and channel.is_receiving and not (channel.runs_until or channel.sql_delay)

@@ -25,7 +25,6 @@ from services.shared.advice.convert import advice_to_proto
 from services.shared.mysql.extra_transactions import Has, Unknown
 from services.shared.registry.policy import value_text
 from services.shared.replication.readiness import MismatchSeverity, reasons_of, text_of
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -68,7 +67,7 @@ class Gap(NamedTuple):
 
 def _unread(servers: Iterable[Instance]) -> Iterator[Gap]:
     for server in servers:
-        if not server.reading.last_check_valid:
+        if not server.responds:
             yield Gap(server.key, "it has no recent successful probe")
 
 
@@ -118,7 +117,7 @@ def _writable(view: ClusterView) -> Iterator[Gap]:
 
 def _closed(view: ClusterView) -> Iterator[Gap]:
     for server in view.in_order():
-        if server.reading.last_check_valid and (server.takes_writes or server.read_only is None):
+        if server.responds and (server.takes_writes or server.read_only is None):
             yield Gap(server.key, "it may accept writes, although an operator has disabled writes for the cluster")
 
 
@@ -155,7 +154,7 @@ def _open(view: ClusterView) -> Iterator[Gap]:
                 by_hand("raise max_connections, or end idle sessions"),
             )
     for server in view.in_order():
-        if server.reading.last_check_valid and server.read_only is None:
+        if server.responds and server.read_only is None:
             yield Gap(server.key, "read_only was not read")
         elif server.takes_writes and view.writers and server not in view.writers:
             yield Gap(server.key, "it accepts writes, and is not the primary")
@@ -170,7 +169,7 @@ def _open(view: ClusterView) -> Iterator[Gap]:
 
 
 def _is_receiving(replica: Instance) -> bool:
-    receives = any(channel.io_state is ThreadState.ON for channel in replica.channels)
+    receives = replica.is_receiving
     return receives and not replica.reading.has_failed
 
 
@@ -178,8 +177,8 @@ def _comparable(view: ClusterView) -> Iterator[Instance]:
     """Yield the servers that respond. If one of a pair is down, the gap is reported for it, and not for the primary."""
     for server in view.in_order():
         partners = [view.at(source) for source in server.sources] if server.co_primary else []
-        is_alone = bool(partners) and all(partner and not partner.reading.last_check_valid for partner in partners)
-        if server.reading.last_check_valid and not (is_alone and server in view.writers):
+        is_alone = bool(partners) and all(partner and not partner.responds for partner in partners)
+        if server.responds and not (is_alone and server in view.writers):
             yield server
 
 

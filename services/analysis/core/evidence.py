@@ -20,7 +20,7 @@ from primacy.analysis.v1.analysis_pb2 import Witness
 from services.analysis.core.kinds import Emergency, consequence_of
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage
-from services.analysis.core.replica import allowed_silence, lag_of
+from services.analysis.core.replica import allowed_silence
 from services.shared.mapping import duration_to_proto
 from services.shared.registry.items import moment
 from services.shared.registry.observers import Observer, ObserverStanding
@@ -64,7 +64,7 @@ def _reading(instance: Instance) -> str:
     reading = instance.reading
     if reading.last_seen_time is None:
         return f"never read: {reading.error}" if reading.error else "never read"
-    if reading.last_check_valid:
+    if reading.is_current:
         return "it responds"
     if reading.outdated:
         return "its last probe succeeded, but the result is outdated: this node is late with its probes"
@@ -85,8 +85,9 @@ def _as_replica(
 
 def _channel(replica: Instance, channel: ReplicationChannel, memory: Memory, limits: AnalysisLimits) -> Iterator[str]:
     error = f" (error {channel.io_errno})" if channel.io_errno else ""
-    yield f"IO thread {channel.io_state.value}{error}, SQL thread {channel.sql_state.value}"
-    lag = lag_of(channel)
+    io, sql = channel.thread_words
+    yield f"IO thread {io}{error}, SQL thread {sql}"
+    lag = channel.known_lag
     limit = f"limit {limits.lag.total_seconds():g} s"
     yield "lag not known" if lag is None else f"lag {lag.total_seconds():g} s ({limit})"
     silence, allowed = memory.silence(replica, channel), allowed_silence(channel)

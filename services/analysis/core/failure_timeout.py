@@ -13,8 +13,8 @@ from typing import Final
 
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import AnalysisLimits
-from services.analysis.core.replica import CONNECTION_ERRORS, allowed_silence, lag_of
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.analysis.core.replica import CONNECTION_ERRORS, allowed_silence
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import NO_RESPONSE, FailureKind, Reading
 
@@ -53,10 +53,8 @@ def _is_reset_for_all(reading: Reading, channels: Sequence[tuple[Instance, Repli
     That is how a port mapping or a load balancer refuses: it accepts a connection before it knows that no server
     listens. A probe that has lost an old connection fails only after it has tried a new one.
     """
-    trying = [channel for _, channel in channels if channel.io_state is not ThreadState.OFF]
-    have_failed = (
-        channel.io_state is ThreadState.CONNECTING and channel.io_errno in CONNECTION_ERRORS for channel in trying
-    )
+    trying = [channel for _, channel in channels if not channel.is_receiver_stopped]
+    have_failed = (channel.is_connecting and channel.io_errno in CONNECTION_ERRORS for channel in trying)
     return reading.failure_kind is FailureKind.LOST and bool(trying) and all(have_failed)
 
 
@@ -91,8 +89,8 @@ def failure_timeout_of(
     elif any(elapsed is not None and elapsed < _CONNECT_TIME for elapsed in attempts):
         waits_for = "a replica's attempt to reconnect"
 
-    connected = [(replica, channel) for replica, channel in channels if channel.io_state is ThreadState.ON]
-    all_lag = all((lag_of(channel) or timedelta()) > limits.lag + channel.sql_delay for _, channel in connected)
+    connected = [(replica, channel) for replica, channel in channels if channel.is_receiving]
+    all_lag = all(channel.lags(limits.lag) for _, channel in connected)
     all_idle = all(memory.idle_for(replica, channel) >= timeout / 2 for replica, channel in connected)
     heartbeats_decide = all((allowed_silence(channel) or timedelta.max) <= timeout for _, channel in connected)
     # A server that returns errors, such as "too many connections", is alive, and would not let its replicas back in.

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
-from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
@@ -50,7 +50,7 @@ class _Interruption:
     """A channel whose connection has ended without an error, as in a restart of its IO thread."""
 
     begin_time: datetime
-    io_state: _Since
+    receiver: _Since
 
 
 class _Contact(NamedTuple):
@@ -90,7 +90,7 @@ class Memory:
         after = {
             channel.name: _connection(before.get(channel.name), channel, seen)
             for channel in instance.channels
-            if channel.io_state is ThreadState.ON
+            if channel.is_receiving
         }
         if before.keys() != after.keys() or instance.key in self._interrupted:
             self._note_interruptions(instance, seen)
@@ -107,7 +107,7 @@ class Memory:
             return
         for channel in replica.channels:
             # A restart of the IO thread may change its counters without any contact.
-            if channel.io_state is not ThreadState.ON:
+            if not channel.is_receiving:
                 continue
             connection, heard = self._connected.get(replica.key, {}).get(channel.name), channel.last_heartbeat_time
             latency = replica.reading.latency or timedelta()
@@ -135,12 +135,13 @@ class Memory:
     def _note_interruptions(self, replica: Instance, seen: datetime) -> None:
         before = self._interrupted.pop(replica.key, {})
         for channel in replica.channels:
-            if channel.io_state is ThreadState.ON or channel.io_errno:
+            if channel.is_receiving or channel.io_errno:
                 continue
+            receiver, _ = channel.thread_words
             if known := before.get(channel.name):
-                interruption = _Interruption(known.begin_time, _first_seen(known.io_state, channel.io_state, seen))
+                interruption = _Interruption(known.begin_time, _first_seen(known.receiver, receiver, seen))
             elif channel.name in self._connected.get(replica.key, ()):
-                interruption = _Interruption(seen, _Since(channel.io_state, seen))
+                interruption = _Interruption(seen, _Since(receiver, seen))
             else:
                 continue
             self._interrupted.setdefault(replica.key, {})[channel.name] = interruption
@@ -150,7 +151,7 @@ class Memory:
         interruption, seen = self._interrupted.get(replica.key, {}).get(channel.name), replica.reading.last_seen_time
         if interruption is None or seen is None or interruption.begin_time < after:
             return None
-        return seen - interruption.io_state.time
+        return seen - interruption.receiver.time
 
     def idle_for(self, replica: Instance, channel: ReplicationChannel) -> timedelta:
         """Return how long a connected channel has shown no sign of its source, whether or not one was due."""

@@ -69,7 +69,7 @@ def reported_notices(view: ClusterView, limits: AnalysisLimits) -> list[Notice]:
 def _outcome_of_readings(view: ClusterView) -> object:
     """Return all that times and positions contribute to the checks of a cluster whose conditions are true."""
     return (
-        [server.reading.last_check_valid for server in view.in_order()],
+        [server.responds for server in view.in_order()],
         {key: progress.outcome for key, progress in view.context.progress.items()},
         [seen for kind in _OF_POSITIONS for seen in PROBLEMS[kind].check(view)],
         view.context.disagreements,

@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet, difference
-from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberState
@@ -154,7 +154,7 @@ def _advance_link(
         recent = mark.binlog_position_time is None or _read_time(mark) - mark.binlog_position_time <= lag
         if recent and position and mark.binlog_position and not mark.binlog_position.follows(position):
             return True
-        by_gtid = mark.flavor is replica.flavor and mark.served_gtid_set and not mark.allows_anonymous
+        by_gtid = mark.has_flavor_of(replica) and mark.served_gtid_set and not mark.allows_anonymous
         return bool(by_gtid) and not difference(mark.flavor, mark.served_gtid_set, *gtid_sets)
 
     executed, received = replica.executed_gtid_set, channel.received_gtid_set
@@ -173,7 +173,7 @@ def _advance_cover(progress: Progress, replica: Instance, feeds: _Feeds, upstrea
     known += [
         channel.received_gtid_set
         for channel, source in feeds
-        if source.semi_sync.source_status and channel.io_state is ThreadState.ON
+        if source.semi_sync.source_status and channel.is_receiving
     ]
 
     def extra_in(reading: Instance) -> str:

@@ -16,11 +16,10 @@ from services.shared.topology.channel import (
     NETWORK_ERRORS,
     TOO_MANY_CONNECTIONS,
     ReplicationChannel,
-    ThreadState,
 )
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor, GroupMemberRole
+from services.shared.topology.server import GroupMemberRole
 
 # Errors of a login that only a running server can cause.
 _REJECTIONS: Final = ACCOUNT_ERRORS | TOO_MANY_CONNECTIONS
@@ -32,10 +31,10 @@ HEARTBEAT_MARGIN: Final = timedelta(milliseconds=500)
 
 def fails_to_connect(channel: ReplicationChannel) -> bool:
     """Return whether the server reports a running SQL thread and an IO thread that cannot connect to its source."""
-    if channel.sql_state is not ThreadState.ON or channel.io_state is ThreadState.ON:
+    if not channel.is_applying or channel.is_receiving:
         return False
     # A source can end a login with any error. A thread that keeps trying has the one of its last attempt.
-    is_retrying = channel.io_state is ThreadState.CONNECTING and channel.io_errno != 0
+    is_retrying = channel.is_connecting and channel.io_errno != 0
     return is_retrying or channel.io_errno in CONNECTION_ERRORS
 
 
@@ -44,7 +43,7 @@ def is_rejected(channel: ReplicationChannel) -> bool:
 
     Each attempt replaces the error, so this ends after the source does. A stopped thread keeps its last error forever.
     """
-    return channel.io_state is ThreadState.CONNECTING and channel.io_errno in _REJECTIONS
+    return channel.is_connecting and channel.io_errno in _REJECTIONS
 
 
 def allowed_silence(channel: ReplicationChannel) -> timedelta | None:
@@ -113,11 +112,6 @@ class ReplicaView(msgspec.Struct, frozen=True, gc=False):
     co_primary: bool
 
 
-def lag_of(channel: ReplicationChannel) -> timedelta | None:
-    """Return the lag of a channel: from the operator's lag query if that works, else as the server reports it."""
-    return channel.lag if channel.query_lag is None else channel.query_lag
-
-
 def in_downtime(instance: Instance, now: datetime) -> bool:
     return instance.downtime is not None and instance.downtime.end_time > now
 
@@ -153,10 +147,10 @@ def view_replica(
     replicating = [
         channel
         for channel in channels
-        if valid and (channel.replicating if memory is None and not stalled else channel.io_state is ThreadState.ON)
+        if valid and (channel.replicating if memory is None and not stalled else channel.is_receiving)
     ]
     failing = valid and not replicating and any(map(fails_to_connect, channels))
-    lags = [lag_of(channel) for channel in channels]
+    lags = [channel.known_lag for channel in channels]
     return ReplicaView(
         key=replica.key,
         valid=valid,
@@ -170,7 +164,7 @@ def view_replica(
         lagging=any(lag > lag_limit for lag in lags if lag is not None),
         delayed=any(channel.sql_delay > _NO_DELAY for channel in channels),
         downtimed=in_downtime(replica, now),
-        logging=replica.log_bin is True and replica.log_replica_updates is True,
+        logging=replica.logs_what_it_replicates,
         binlog_format=replica.binlog_format.upper(),
         major_version=".".join(replica.version.split(".")[:2]),
         semi_sync=replica.semi_sync.replica_enabled is True,
@@ -184,7 +178,7 @@ def view_replica(
 def _gtid_kinds(replica: Instance, channels: Sequence[ReplicationChannel]) -> frozenset[GtidKind]:
     kinds = _BY_FILE
     if all(channel.gtid_positioning or channel.using_gtid not in _NO_GTID for channel in channels):
-        mariadb = replica.flavor is Flavor.MARIADB or any(channel.using_gtid for channel in channels)
+        mariadb = replica.traits.has_gtid_positions or any(channel.using_gtid for channel in channels)
         kinds = _MARIADB if mariadb else _ORACLE
     return kinds | _BINLOG_SERVER if is_binlog_server(replica) else kinds
 

@@ -28,7 +28,7 @@ from services.shared.registry.durability import never_falls_back
 from services.shared.registry.observers import Observer
 from services.shared.registry.policy import Durability
 from services.shared.replication.upstreams import written_by
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
@@ -285,7 +285,7 @@ class ClusterView:
 
     def is_in_place(self, server: Instance) -> bool:
         """Return whether a server works as a primary: it is writable, or is the recorded one of a closed cluster."""
-        is_closed = self.cluster.writes_closed and server.role is Role.PRIMARY and server.reading.last_check_valid
+        is_closed = self.cluster.writes_closed and server.role is Role.PRIMARY and server.responds
         return (server.writable or is_closed) and server.is_top
 
     @cached_property
@@ -313,7 +313,7 @@ class ClusterView:
         return [
             (instance, channel)
             for instance in self.in_order()
-            if self.sources[instance.key] and instance.reading.last_check_valid
+            if self.sources[instance.key] and instance.responds
             for channel in instance.channels
             if channel.names_source
         ]
@@ -336,7 +336,7 @@ class ClusterView:
     def only_on(self, server: Instance) -> Comparison:
         """Return the transactions of a server without a source that the primary lacks, apart from imported ones."""
         primary = self.primary
-        if primary is None or primary is server or self.sources[server.key] or not server.reading.last_check_valid:
+        if primary is None or primary is server or self.sources[server.key] or not server.responds:
             return Unknown(
                 f"not compared: {server.key} must respond, have no source, and be in a cluster with another primary"
             )
@@ -368,10 +368,7 @@ class ClusterView:
             replica.key
             for replica in self.replicas_of(key)
             if replica.reading.succeeded
-            and any(
-                self._known_as(channel.source) == key and channel.io_state is ThreadState.ON
-                for channel in replica.channels
-            )
+            and any(self._known_as(channel.source) == key and channel.is_receiving for channel in replica.channels)
         ]
 
     def ancestors_of(self, instance: Instance) -> Sequence[Instance] | None:
@@ -461,5 +458,5 @@ def _may_have_written_since(primary: Instance, server: Instance, extra: GtidSet)
     """Return whether transactions may be those that a working primary sent to a server since its own last reading."""
     primary_time, server_time = primary.reading.last_seen_time, server.reading.last_seen_time
     is_older = primary_time is not None and server_time is not None and primary_time < server_time
-    is_working = primary.reading.last_check_valid and primary.writable and primary.setback is None
+    is_working = primary.responds and primary.writable and primary.setback is None
     return is_older and is_working and not without_writer(extra, primary)

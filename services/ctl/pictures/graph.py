@@ -114,7 +114,7 @@ def _arrows(
 
 
 def _channel_tone(channel: ReplicationChannel, replica: Instance) -> Style:
-    if not replica.reading.last_check_valid:
+    if not replica.responds:
         return Style.WARN
     return Style.GOOD if channel.replicating else Style.BAD
 

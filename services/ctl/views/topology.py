@@ -45,11 +45,10 @@ from services.ctl.text import (
 )
 from services.ctl.views.cluster import record_lines
 from services.ctl.views.findings import finding_name, is_alarm
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 from services.shared.wording import and_more
 
@@ -198,11 +197,11 @@ def status(instance: Instance) -> Span:
         return warn("unchecked")
     if reading.outdated:
         return bad("stale")
-    if not reading.last_check_valid:
+    if not instance.responds:
         return bad("unreachable")
-    if instance.channels_in_use and not instance.replicating:
+    if instance.has_broken_replication:
         return bad("not-replicating")
-    if any(channel.lags() for channel in instance.channels_in_use):
+    if instance.lags:
         return warn("lagging")
     return good("ok")
 
@@ -211,24 +210,21 @@ def _lag(instance: Instance) -> Span:
     """Return the highest lag of all channels; `-` = does not replicate, `?` = a lag is unknown or outdated."""
     if not instance.channels_in_use:
         return dim("-") if instance.reading.last_seen_time else warn(UNKNOWN)
-    lags = [channel.lag for channel in instance.channels]
-    known = [lag for lag in lags if lag is not None]
-    if len(known) < len(lags) or not instance.reading.last_check_valid:
+    if (lag := instance.known_lag) is None:
         return warn(UNKNOWN)
-    seconds = max(known).total_seconds()
-    text = f"{seconds:g}s" if seconds < 60 else span_text(max(known))
-    return warn(text) if any(channel.lags() for channel in instance.channels_in_use) else Span(text)
+    text = f"{lag.total_seconds():g}s" if lag.total_seconds() < 60 else span_text(lag)
+    return warn(text) if instance.lags else Span(text)
 
 
 def _version(instance: Instance) -> str:
     if not instance.version:
         return UNKNOWN
     number = instance.version.split("-", 1)[0]
-    return f"{number}-MariaDB" if instance.flavor is Flavor.MARIADB else number
+    return number + instance.traits.version_suffix
 
 
 def _writable(instance: Instance) -> Span:
-    if instance.read_only is None or not instance.reading.last_check_valid:
+    if instance.read_only is None or not instance.responds:
         return warn(UNKNOWN)
     if instance.read_only:
         return Span("read-only")
@@ -237,21 +233,16 @@ def _writable(instance: Instance) -> Span:
 
 def _setting_notes(instance: Instance) -> list[Span]:
     """Return how an instance differs from the usual settings: a binary log of rows with all transactions, and GTIDs."""
-    if instance.log_bin is None:
+    if not instance.has_binary_log and not instance.lacks_binary_log:
         return []
+    logs = instance.has_binary_log
     unusual = {
-        "no binary log": not instance.log_bin,
-        f"binlog format {instance.binlog_format}": instance.log_bin and instance.binlog_format not in ("", "ROW"),
-        "does not log replicated transactions": instance.log_bin and instance.log_replica_updates is False,
-        "no GTIDs": not uses_gtid(instance),
+        "no binary log": not logs,
+        f"binlog format {instance.binlog_format}": logs and instance.binlog_format not in ("", "ROW"),
+        "does not log replicated transactions": logs and instance.omits_replicated_from_log,
+        "no GTIDs": not instance.uses_gtids,
     }
     return [warn(text) for text, holds in unusual.items() if holds]
-
-
-def uses_gtid(instance: Instance) -> bool:
-    if instance.flavor is Flavor.MARIADB:
-        return not instance.channels or all(channel.gtid_positioning for channel in instance.channels)
-    return instance.gtid_mode == "ON"
 
 
 def _semi_sync(instance: Instance) -> Span:
@@ -261,7 +252,7 @@ def _semi_sync(instance: Instance) -> Span:
         roles["waits"] = sides.source_status
     if sides.replica_enabled and instance.channels_in_use:
         # MariaDB reports that status also while it cannot connect.
-        is_connected = any(channel.io_state is ThreadState.ON for channel in instance.channels_in_use)
+        is_connected = any(channel.is_receiving for channel in instance.channels_in_use)
         roles["acks"] = sides.replica_status and is_connected
     if not roles or instance.reading.has_failed:
         return dim("-")
@@ -312,14 +303,15 @@ def _problem_notes(instance: Instance) -> list[Span]:
 def _channel_errors(channel: ReplicationChannel) -> list[str]:
     """Return the errors of a channel, or that it is stopped although no error is reported."""
     label = f" of channel {channel.name}" if channel.name else ""
+    io, sql = channel.thread_words
     threads = (
-        ("IO", channel.io_state, channel.io_errno, channel.io_error),
-        ("SQL", channel.sql_state, channel.sql_errno, channel.sql_error),
+        ("IO", io, channel.is_receiving, channel.io_errno, channel.io_error),
+        ("SQL", sql, channel.is_applying, channel.sql_errno, channel.sql_error),
     )
     return [
-        f"{name} thread{label} {state.value}" + (f": {number} {shortened(text)}".rstrip() if number else "")
-        for name, state, number, text in threads
-        if state is not ThreadState.ON
+        f"{name} thread{label} {state}" + (f": {number} {shortened(text)}".rstrip() if number else "")
+        for name, state, runs, number, text in threads
+        if not runs
     ]
 
 

@@ -7,16 +7,20 @@ data about a server when a user opens it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from datetime import timedelta
 from functools import cache
 from typing import Any
 
-from google.protobuf.duration_pb2 import Duration
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import consensus_pb2, journal_pb2, primary_pb2, registry_pb2
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
+
+from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.instance import PromotionRule
 
 Row = dict[str, Any]
 
@@ -39,52 +43,46 @@ def _milliseconds(moment: Timestamp) -> int | None:
     return moment.ToMilliseconds() or None
 
 
-def _whole_seconds(duration: Duration) -> int:
-    return duration.seconds
+def _whole_seconds(duration: timedelta | None) -> int | None:
+    return None if duration is None else int(duration.total_seconds())
 
 
-def instance_row(instance: topology_pb2.Instance) -> Row:
-    reading = instance.reading
-    downtime = instance.downtime
+def instance_row(message: topology_pb2.Instance) -> Row:
+    instance = instance_from_proto(message)
+    reading, downtime, rule = instance.reading, instance.downtime, instance.promotion_rule
     return _compact(
         cluster=instance.cluster_id,
         alias=instance.alias,
         version=instance.version,
-        mariadb=instance.flavor == topology_pb2.FLAVOR_MARIADB or None,
-        readOnly=instance.read_only if instance.HasField("read_only") else None,
-        down=None if reading.last_check_valid or reading.outdated else reading.error or "it does not respond",
+        readOnly=instance.read_only,
+        down=reading.error or "it does not respond" if reading.has_failed else None,
         old=reading.outdated or None,
-        sources=[] if instance.channels_left_over else [_source(channel) for channel in instance.channels],
-        semiSync=_semi_sync(instance.semi_sync) if instance.HasField("semi_sync") else None,
+        sources=[_source(channel) for channel in instance.channels_in_use],
+        semiSync=_semi_sync(message.semi_sync) if message.HasField("semi_sync") else None,
         dataCenter=instance.data_center,
         region=instance.region,
         environment=instance.environment,
         tags=[f"{tag.name}={tag.value}" if tag.value else tag.name for tag in instance.tags],
         pools=list(instance.pools),
-        rule=_word(topology_pb2.PromotionRule, instance.promotion_rule, "PROMOTION_RULE_")
-        if instance.promotion_rule not in (0, topology_pb2.PROMOTION_RULE_NEUTRAL)
-        else None,
+        rule=None if rule is PromotionRule.NEUTRAL else rule.name.lower(),
         coPrimary=instance.co_primary or None,
-        groupRole=_word(topology_pb2.GroupMemberRole, instance.group.role, "GROUP_MEMBER_ROLE_")
-        if instance.HasField("group")
-        else None,
-        downtime=_compact(by=downtime.owner, reason=downtime.reason, until=_milliseconds(downtime.end_time))
-        if instance.HasField("downtime")
-        else None,
+        groupRole=instance.group and _word(topology_pb2.GroupMemberRole, message.group.role, "GROUP_MEMBER_ROLE_"),
+        downtime=downtime
+        and _compact(by=downtime.owner, reason=downtime.reason, until=_milliseconds(message.downtime.end_time)),
     )
 
 
-def _source(channel: topology_pb2.ReplicationChannel) -> Row:
-    threads = (channel.io_state, channel.sql_state)
-    runs = all(state == topology_pb2.THREAD_STATE_ON for state in threads)
+def _source(channel: ReplicationChannel) -> Row:
+    io, sql = (None, None) if channel.replicating else channel.thread_words
     return _compact(
-        at=channel.source,
+        at=str(channel.source),
         channel=channel.name,
-        lag=_whole_seconds(channel.lag) if channel.HasField("lag") else None,
+        lag=_whole_seconds(channel.known_lag),
+        excessLag=_whole_seconds(channel.excess_lag) or None,
         delay=_whole_seconds(channel.sql_delay) or None,
-        stopped=None if runs else channel.io_error or channel.sql_error or "replication is stopped",
-        io=None if runs else _word(topology_pb2.ThreadState, channel.io_state, "THREAD_STATE_"),
-        sql=None if runs else _word(topology_pb2.ThreadState, channel.sql_state, "THREAD_STATE_"),
+        stopped=None if channel.replicating else channel.io_error or channel.sql_error or "replication is stopped",
+        io=io,
+        sql=sql,
         positions=None if channel.gtid_positioning else True,
     )
 

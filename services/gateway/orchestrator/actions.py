@@ -40,6 +40,7 @@ from services.gateway.orchestrator.reads import (
     recovery_id_of,
 )
 from services.shared.runtime.clock import monotonic_s, wall_now
+from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.key import InstanceKey
 
 _REASON: Final = "orchestrator API"
@@ -205,7 +206,7 @@ async def _kill(asked: Asked) -> Any:
 async def _probed(asked: Asked, method: str) -> pb.Instance:
     """Let discovery probe the instance in the path, and return it; raise `BadRequest` if it does not respond."""
     instance: pb.Instance = (await asked.client.call(DISCOVERY, method, instance=asked.instance())).instance
-    if not instance.reading.last_check_valid and not instance.reading.outdated:
+    if instance_from_proto(instance).reading.has_failed:
         raise BadRequest(f"{instance.endpoint} could not be read: {instance.reading.error or 'it does not respond'}")
     return instance
 

@@ -32,7 +32,9 @@ from services.gateway.orchestrator.client import (
     hint_of,
 )
 from services.gateway.orchestrator.tree import table, tree
-from services.shared.topology.convert import key_from_proto
+from services.shared.mysql.dialect import Dialect
+from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.convert import instance_from_proto, key_from_proto
 
 _OSC_PER_LEVEL: Final = 2
 _RECENT: Final = 200
@@ -200,9 +202,9 @@ async def _osc(asked: Asked) -> Any:
     replicas = [
         instance
         for instance in fleet.instances.values()
-        if values.channels_in_use(instance) and instance.reading.last_check_valid and not instance.HasField("downtime")
+        if values.channels_in_use(instance) and values.responds(instance) and not instance.HasField("downtime")
     ]
-    replicas.sort(key=lambda replica: -(values.lag_s(replica) or 0))
+    replicas.sort(key=lambda replica: -(values.lag_s(instance_from_proto(replica)) or 0))
     first, third = ([replica for replica in replicas if replica.depth == depth] for depth in (1, 3))
     intermediates = sorted(filter(fleet.replicas_of, first), key=lambda replica: -len(fleet.replicas_of(replica)))
     below = (
@@ -253,10 +255,11 @@ async def _can_replicate(asked: Asked) -> Any:
 async def _restart_statements(asked: Asked) -> Any:
     """Return a statement between those that stop the running replication threads and start them again."""
     instance, _ = await asked.client.instance(asked.instance())
-    channel = next(iter(instance.channels), pb.ReplicationChannel())
-    states = {"IO_THREAD": channel.io_state, "SQL_THREAD": channel.sql_state}
-    threads = [name for name, state in states.items() if state in {pb.THREAD_STATE_ON, pb.THREAD_STATE_CONNECTING}]
-    word = "SLAVE" if instance.flavor == pb.FLAVOR_MARIADB or instance.version.startswith("5.") else "REPLICA"
+    server = instance_from_proto(instance)
+    channel = next(iter(server.channels), ReplicationChannel(server.key))
+    running = {"IO_THREAD": channel.is_receiving or channel.is_connecting, "SQL_THREAD": channel.is_applying}
+    threads = [name for name, runs in running.items() if runs]
+    word = Dialect.for_server(server.flavor, server.version).replica_word if server.flavor else "REPLICA"
     statements = (
         *(f"STOP {word} {thread}" for thread in threads),
         asked.query.get("q", "").rstrip(";"),
@@ -325,7 +328,7 @@ async def _pools(asked: Asked) -> tuple[dict[str, list[pb.Instance]], values.Inv
 
 def _responding(pools: Mapping[str, Sequence[pb.Instance]]) -> list[pb.Instance]:
     members = {instance.endpoint: instance for instances in pools.values() for instance in instances}
-    return [instance for instance in members.values() if instance.reading.last_check_valid]
+    return [instance for instance in members.values() if values.responds(instance)]
 
 
 async def _pool_keys(asked: Asked) -> Any:
@@ -344,7 +347,8 @@ async def _pool_lag(asked: Asked) -> Any:
     members = _responding((await _pools(asked))[0])
     if not members:
         raise BadRequest(f"no responding instance of {asked.at(0)} is in the pool {asked.at(1)}".rstrip())
-    lags = {member.endpoint: values.lag_s(member) if values.channels_in_use(member) else 0 for member in members}
+    servers = map(instance_from_proto, members)
+    lags = {str(server.key): values.lag_s(server) if server.channels_in_use else 0 for server in servers}
     if unknown := [name for name, lag in lags.items() if lag is None]:
         raise BadRequest(f"the lag of {', '.join(unknown)} is unknown; `primacy status --full` shows why")
     return Envelope(max(lag or 0 for lag in lags.values()), "Heuristic pool lag")
@@ -555,7 +559,9 @@ READS: Final[Mapping[str, Handler]] = {
     "bulk-instances": _instance_keys,
     "bulk-promotion-rules": _promotion_rules,
     "downtimed": _selected(lambda instance: instance.HasField("downtime")),
-    "problems": _selected(lambda instance: bool(values.problems(instance)) and not instance.HasField("downtime")),
+    "problems": _selected(
+        lambda instance: bool(values.problems(instance_from_proto(instance))) and not instance.HasField("downtime")
+    ),
     "search": _search,
     "cluster-osc-replicas": _osc,
     "topology": _topology(tree),

@@ -15,6 +15,8 @@ from services.gateway.orchestrator.values import (
     lag_s,
     problems,
 )
+from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.instance import Instance
 
 _STATES: Final = {
     "not_recently_checked": "unchecked",
@@ -79,38 +81,37 @@ def _place(instance: pb.Instance, depth: int) -> str:
     if instance.group.role == pb.GROUP_MEMBER_ROLE_SECONDARY:
         mark = "‡"
     else:
-        mark = "+" if _state(instance) in {"ok", "lag"} else "-"
+        mark = "+" if _state(instance_from_proto(instance)) in {"ok", "lag"} else "-"
     return f"{'  ' * (depth - 1)}{mark} {name}" if depth else name
 
 
-def _facts(instance: pb.Instance) -> tuple[str, ...]:
+def _facts(message: pb.Instance) -> tuple[str, ...]:
     """Return lag, state, version, whether it is writable, the format of its binary log, and further marks."""
+    instance = instance_from_proto(message)
     has_gtid = instance.gtid_mode == "ON" or any(channel.gtid_positioning for channel in instance.channels)
     marks = {
-        ">>": instance.log_bin and instance.log_replica_updates,
+        ">>": instance.logs_what_it_replicates,
         "GTID:errant" if instance.errant_gtid_set else "GTID": has_gtid,
         "semi:master": instance.semi_sync.source_status,
         "semi:replica": instance.semi_sync.replica_status,
-        "downtimed": instance.HasField("downtime"),
+        "downtimed": instance.downtime,
     }
     return (
-        _lag(instance),
+        "detached" if is_detached(message) else _lag(instance),
         _state(instance),
         instance.version,
         "ro" if instance.read_only else "rw",
-        instance.binlog_format if instance.log_bin else "nobinlog",
+        instance.binlog_format if instance.has_binary_log else "nobinlog",
         ",".join(mark for mark, applies in marks.items() if applies),
     )
 
 
-def _state(instance: pb.Instance) -> str:
+def _state(instance: Instance) -> str:
     return next((_STATES[problem] for problem in problems(instance) if problem in _STATES), "ok")
 
 
-def _lag(instance: pb.Instance) -> str:
-    if is_detached(instance):
-        return "detached"
-    if not instance.reading.last_check_valid:
+def _lag(instance: Instance) -> str:
+    if not instance.responds:
         return "unknown"
-    lag = lag_s(instance) if channels_in_use(instance) else 0
+    lag = lag_s(instance) if instance.channels_in_use else 0
     return "null" if lag is None or _state(instance) == "nonreplicating" else f"{lag}s"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import UTC
+from datetime import UTC, timedelta
 from hashlib import sha256
 from typing import Any, Final
 
@@ -13,7 +13,9 @@ from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.runtime.clock import wall_now
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.convert import instance_from_proto, key_from_proto
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED
 from services.shared.topology.server import GroupMemberState
 
@@ -21,12 +23,8 @@ Values = dict[str, Any]
 
 NO_PROBLEM: Final = "NoProblem"
 _NO_TIME: Final = "0000-00-00 00:00:00"
-_RUNNING, _STOPPED, _CONNECTING, _NO_THREAD = 1, 0, 2, -1
-_THREADS: Final = {
-    pb.THREAD_STATE_ON: _RUNNING,
-    pb.THREAD_STATE_OFF: _STOPPED,
-    pb.THREAD_STATE_CONNECTING: _CONNECTING,
-}
+_NO_THREAD: Final = -1
+_THREADS: Final = {"off": 0, "on": 1, "connecting": 2}
 """States of a replication thread as orchestrator numbers them."""
 
 
@@ -58,16 +56,21 @@ def channels_in_use(instance: pb.Instance) -> Sequence[pb.ReplicationChannel]:
     return () if instance.channels_left_over else instance.channels
 
 
+def responds(instance: pb.Instance) -> bool:
+    return instance_from_proto(instance).responds
+
+
 def is_detached(instance: pb.Instance) -> bool:
     return any(key(channel.source)["Hostname"].startswith(DETACHED) for channel in instance.channels)
 
 
-def lag_s(instance: pb.Instance) -> int | None:
+def _seconds(span: timedelta | None) -> int | None:
+    return None if span is None else int(span.total_seconds())
+
+
+def lag_s(server: Instance) -> int | None:
     """Return the lag of the first channel, by the operator's query if there is one; None = unknown, or no channel."""
-    channel = next(iter(channels_in_use(instance)), pb.ReplicationChannel())
-    if channel.HasField("query_lag"):
-        return channel.query_lag.seconds
-    return channel.lag.seconds if channel.HasField("lag") else None
+    return _seconds(server.channels_in_use[0].known_lag) if server.channels_in_use else None
 
 
 class Inventory:
@@ -113,6 +116,10 @@ class Inventory:
         """Return an instance with all names that orchestrator's users rely on."""
         cluster = self.clusters.get(instance.cluster_id, pb.Cluster())
         replicas = [key(replica.endpoint) for replica in self.replicas_of(instance)]
+        server = instance_from_proto(instance)
+        logs_updates = server.logs_what_it_replicates or (
+            server.lacks_binary_log and not server.omits_replicated_from_log
+        )
         return {
             "Key": key(instance.endpoint),
             "InstanceAlias": instance.alias,
@@ -121,15 +128,15 @@ class Inventory:
             "Uptime": instance.uptime.seconds,
             "Version": instance.version,
             "VersionComment": instance.version_comment,
-            "FlavorName": _flavor(instance),
+            "FlavorName": "Percona" if "Percona" in server.version_comment else server.traits.name,
             "ReadOnly": instance.read_only,
             "Binlog_format": instance.binlog_format,
-            "LogBinEnabled": instance.log_bin,
-            "LogSlaveUpdatesEnabled": instance.log_replica_updates,
-            "LogReplicationUpdatesEnabled": instance.log_replica_updates,
+            "LogBinEnabled": server.has_binary_log,
+            "LogSlaveUpdatesEnabled": logs_updates,
+            "LogReplicationUpdatesEnabled": logs_updates,
             "SelfBinlogCoordinates": _position(instance.binlog_position),
-            **_replication(instance),
-            **_gtid(instance),
+            **_replication(instance, server),
+            **_gtid(server),
             "SlaveHosts": replicas,
             "Replicas": replicas,
             "ClusterName": self.cluster_name(instance.cluster_id),
@@ -141,23 +148,17 @@ class Inventory:
             "IsCoMaster": instance.co_primary,
             **_semi_sync(instance.semi_sync),
             **_group(instance.group),
-            **_reading(instance),
+            **_reading(instance, server),
             **_decisions(instance),
         }
 
 
-def _flavor(instance: pb.Instance) -> str:
-    if instance.flavor == pb.FLAVOR_MARIADB:
-        return "MariaDB"
-    return "Percona" if "Percona" in instance.version_comment else "MySQL"
-
-
-def _replication(instance: pb.Instance) -> Values:
+def _replication(instance: pb.Instance, server: Instance) -> Values:
     """Return the facts of the first channel: orchestrator knows no others."""
     channel = instance.channels[0] if instance.channels else pb.ReplicationChannel()
-    io = _THREADS.get(channel.io_state, _NO_THREAD)
-    sql = _THREADS.get(channel.sql_state, _NO_THREAD)
-    lag = _nullable(lag_s(instance))
+    first = server.channels[0] if server.channels else ReplicationChannel(server.key)
+    io, sql = (_THREADS.get(word, _NO_THREAD) for word in first.thread_words)
+    lag = _nullable(lag_s(server))
     return {
         "MasterKey": key(channel.source),
         "MasterUUID": channel.source_uuid,
@@ -165,15 +166,15 @@ def _replication(instance: pb.Instance) -> Values:
         "IsDetached": is_detached(instance),
         "AllowTLS": channel.tls,
         "HasReplicationCredentials": bool(channel.settings.user),
-        "Slave_SQL_Running": sql == _RUNNING,
-        "Slave_IO_Running": io == _RUNNING,
-        "ReplicationSQLThreadRuning": sql == _RUNNING,
-        "ReplicationIOThreadRuning": io == _RUNNING,
+        "Slave_SQL_Running": first.is_applying,
+        "Slave_IO_Running": first.is_receiving,
+        "ReplicationSQLThreadRuning": first.is_applying,
+        "ReplicationIOThreadRuning": first.is_receiving,
         "ReplicationSQLThreadState": sql,
         "ReplicationIOThreadState": io,
         "LastSQLError": channel.sql_error,
         "LastIOError": channel.io_error,
-        "SecondsBehindMaster": _nullable(channel.lag.seconds if channel.HasField("lag") else None),
+        "SecondsBehindMaster": _nullable(_seconds(first.reported_lag)),
         "SlaveLagSeconds": lag,
         "ReplicationLagSeconds": lag,
         "SQLDelay": channel.sql_delay.seconds,
@@ -183,8 +184,8 @@ def _replication(instance: pb.Instance) -> Values:
     }
 
 
-def _gtid(instance: pb.Instance) -> Values:
-    is_mariadb = instance.flavor == pb.FLAVOR_MARIADB
+def _gtid(instance: Instance) -> Values:
+    is_mariadb = instance.traits.has_gtid_positions
     positioned = any(channel.gtid_positioning for channel in instance.channels)
     return {
         "GTIDMode": instance.gtid_mode,
@@ -229,28 +230,27 @@ def _group(group: pb.GroupState) -> Values:
     }
 
 
-def _reading(instance: pb.Instance) -> Values:
+def _reading(instance: pb.Instance, server: Instance) -> Values:
     reading, seen = instance.reading, instance.reading.HasField("last_seen_time")
     age_s = int((wall_now() - reading.last_seen_time.ToDatetime(UTC)).total_seconds()) if seen else 0
     return {
         "LastSeenTimestamp": time_text(reading.last_seen_time),
-        "IsLastCheckValid": reading.last_check_valid,
+        "IsLastCheckValid": server.responds,
         "IsUpToDate": not reading.outdated,
         "IsRecentlyChecked": not reading.outdated,
         "SecondsSinceLastSeen": _nullable(max(age_s, 0) if seen else None),
         "LastDiscoveryLatency": reading.latency.ToNanoseconds(),
-        "Problems": problems(instance),
+        "Problems": problems(server),
     }
 
 
-def problems(instance: pb.Instance) -> list[str]:
+def problems(server: Instance) -> list[str]:
     """Return the problems that orchestrator lists for an instance: at most one about its state, then the others."""
-    server = instance_from_proto(instance)
     states = {
         "not_recently_checked": server.reading.outdated,
-        "last_check_invalid": not server.reading.last_check_valid,
-        "not_replicating": server.channels_in_use and not server.replicating,
-        "replication_lag": any(channel.lags() for channel in server.channels_in_use),
+        "last_check_invalid": not server.responds,
+        "not_replicating": server.has_broken_replication,
+        "replication_lag": server.lags,
     }
     others = {
         "errant_gtid": server.errant_gtid_set,
@@ -289,7 +289,7 @@ def analysis(finding: analysis_pb2.Finding, fleet: Inventory, *, automated: bool
         "AnalyzedInstancePhysicalEnvironment": instance.environment,
         "IsMaster": finding.instance_type == analysis_pb2.INSTANCE_TYPE_PRIMARY,
         "IsCoMaster": finding.instance_type == analysis_pb2.INSTANCE_TYPE_CO_PRIMARY,
-        "LastCheckValid": instance.reading.last_check_valid,
+        "LastCheckValid": responds(instance),
         "CountReplicas": counts.replicas,
         "CountValidReplicas": counts.valid,
         "CountValidReplicatingReplicas": counts.replicating,

@@ -8,7 +8,6 @@ from services.shared.mysql.dialect import literal
 from services.shared.topology.channel import NO_PUBLIC_KEY, TLS_REQUIRED, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
-from services.shared.topology.server import Flavor
 
 ENCRYPT_PASSWORD: Final = "give the channel SOURCE_SSL = 1 or GET_SOURCE_PUBLIC_KEY = 1"  # noqa: S105
 """`caching_sha2_password` needs either for the first login after a restart of the source or a change of the account."""
@@ -82,7 +81,7 @@ def own_login_remedy(number: int, server: object) -> str:
 
 def missing_tls_remedy(server: Instance) -> str:
     """Return how a server gets TLS in a version that primacy uses."""
-    if server.flavor is Flavor.MARIADB:
+    if server.traits.lacks_default_certificate:
         return "set ssl_cert and ssl_key, or run the agent with --allow-option-file; then restart each server"
     upgrade = "upgrade to MySQL 5.7.28 or later for TLS 1.2, " if server.version_numbers < (8, 0) else ""
     return f"{upgrade}set ssl_cert and ssl_key, and restart each server"

@@ -240,7 +240,8 @@ class Dialect:
         return self._since(*_CHANNEL_OPTIONS.get(name, ())) and (value != "GENERATE" or self._since(*_GENERATES_KEYS))
 
     @property
-    def _replica(self) -> str:
+    def replica_word(self) -> str:
+        """The keyword in statements such as `STOP REPLICA`."""
         return "REPLICA" if self._since(8, 0, 22) else "SLAVE"
 
     @property
@@ -278,7 +279,7 @@ class Dialect:
     @property
     def show_replication_status(self) -> str:
         """Shows all channels, one row each."""
-        return "SHOW ALL SLAVES STATUS" if self.mariadb else f"SHOW {self._replica} STATUS"
+        return "SHOW ALL SLAVES STATUS" if self.mariadb else f"SHOW {self.replica_word} STATUS"
 
     @property
     def show_replicas(self) -> str:
@@ -339,7 +340,7 @@ class Dialect:
     def _verb(self, verb: str, threads: str, channel: str | None) -> Statement:
         if not self.mariadb:
             of = "" if channel is None else f" FOR CHANNEL {literal(channel)}"
-            return Statement(f"{verb} {self._replica}{threads}{of}")
+            return Statement(f"{verb} {self.replica_word}{threads}{of}")
         if channel is None:
             return Statement(f"{verb} ALL SLAVES{threads}")
         return Statement(f"{verb} SLAVE {literal(channel)}{threads}")
@@ -354,7 +355,7 @@ class Dialect:
 
     def start_replica_until(self, *options: str) -> Statement:
         """Start the only channel; its applier stops at the position that the options name."""
-        return Statement(f"START {self._replica} UNTIL {', '.join(options)}")
+        return Statement(f"START {self.replica_word} UNTIL {', '.join(options)}")
 
     def stop_io_thread(self, channel: str | None = None) -> Statement:
         """Stop receiving; received transactions are still applied. None: all channels."""
@@ -376,14 +377,14 @@ class Dialect:
         """Delete the relay logs of a stopped channel."""
         if self.mariadb:
             return Statement(f"RESET SLAVE {literal(channel)}")
-        return Statement(f"RESET {self._replica} FOR CHANNEL {literal(channel)}")
+        return Statement(f"RESET {self.replica_word} FOR CHANNEL {literal(channel)}")
 
     def reset_replica_all(self, channel: str = "") -> Statement:
         """Remove a stopped channel and its relay logs."""
         if self.mariadb:
             return Statement(f"RESET SLAVE {literal(channel)} ALL")
         # Without FOR CHANNEL, all channels would be removed, so the default channel must be named, too.
-        return Statement(f"RESET {self._replica} ALL FOR CHANNEL {literal(channel)}")
+        return Statement(f"RESET {self.replica_word} ALL FOR CHANNEL {literal(channel)}")
 
     def set_persistent(self, name: str, value: str) -> str:
         """Set a global variable, and keep it in a restart if the server can."""

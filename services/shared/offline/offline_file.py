@@ -141,7 +141,7 @@ def complete_readings(file: SnapshotFile, window: timedelta, taken: datetime) ->
 
 
 def _complete(reading: Reading, window: timedelta, taken: datetime, written: bool, before: bool) -> Reading:
-    valid = reading.last_check_valid if written else reading.valid_within(window)
+    valid = reading.is_current if written else reading.valid_within(window)
     if valid:
         checked = reading.last_checked_time or reading.last_seen_time or taken
         return replace(

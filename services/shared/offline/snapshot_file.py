@@ -105,7 +105,7 @@ def read_snapshot(
     # One at a time, because many errors of protobuf name the field, but not the element of the list.
     snapshot.instances.extend(_message(raw, pb.Instance, ("instances", place)) for place, raw in enumerate(written))
     for instance in snapshot.instances:
-        if instance.flavor == pb.FLAVOR_UNSPECIFIED:
+        if not instance.flavor:
             instance.flavor = flavor_to_proto(_flavor(instance))
     for path, problem in (*wrong_time(snapshot, "snapshot_time", ()), *_wrong_instances(snapshot)):
         raise SnapshotFileError(path, problem)

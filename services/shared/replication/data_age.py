@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from services.shared.mysql.gtid import GtidFormatError, difference
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import NO_RESPONSE
@@ -36,7 +36,7 @@ def down_primary(primary: Instance, members: Iterable[Instance]) -> DownPrimary 
         return None
     responding = (member for member in members if not member.reading.has_failed)
     channels = [channel for member in responding for channel in member.channels if channel.source == primary.key]
-    if any(channel.io_state is ThreadState.ON for channel in channels):
+    if any(channel.is_receiving for channel in channels):
         return None
     contacts = (primary.reading.last_seen_time, *(channel.last_heartbeat_time for channel in channels))
     return DownPrimary(primary.key, max(filter(None, contacts), default=datetime.min.replace(tzinfo=UTC)))
@@ -48,17 +48,17 @@ def age_by(channel: ReplicationChannel, replica: Instance, down: DownPrimary | N
     Without a connection to the source, servers report no lag. The data is then as old as the last heartbeat, but it
     has aged only until the primary went down.
     """
-    if channel.sql_state is not ThreadState.ON:
+    if not channel.is_applying:
         return None
-    is_connecting = channel.io_state is ThreadState.CONNECTING
+    is_connecting = channel.is_connecting
     has_lost_source = is_connecting or channel.io_errno != 0  # The IO thread stops after its last attempt.
     if down is not None and channel.source == down.key and has_lost_source and _has_applied_all(replica, channel):
         if channel.last_heartbeat_time is None:
             return None
         missed_time = channel.last_heartbeat_time + (channel.heartbeat_period or timedelta())
         return max(down.last_contact_time - missed_time, timedelta())
-    if channel.lag is not None:
-        return channel.lag if channel.query_lag is None else channel.query_lag
+    if channel.reported_lag is not None:
+        return channel.known_lag
     return channel.heartbeat_age if is_connecting else None
 
 

@@ -14,11 +14,12 @@ from typing import Final, NamedTuple
 
 from services.shared.mysql.extra_transactions import never_sent, why_cannot_catch_up
 from services.shared.replication.data_age import DownPrimary, age_by
-from services.shared.topology.channel import REASONABLE_LAG, ReplicationChannel, ThreadState
+from services.shared.topology.channel import REASONABLE_LAG, ReplicationChannel
 from services.shared.topology.drift import Drifts, Use, drift_text, handling_of
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import Lack, Shortfall
+from services.shared.topology.traits import TRAITS
 from services.shared.wording import and_more
 
 _APPLIER_KILLED: Final = 1756
@@ -211,7 +212,7 @@ class Peers:
             source = self._by_key.get(channel.source)
             if source is None or not channel.gtid_positioning:
                 continue
-            may_lack = channel.io_state is not ThreadState.ON or never_sent(replica, source)
+            may_lack = not channel.is_receiving or never_sent(replica, source)
             if may_lack and (reason := why_cannot_catch_up(replica, source)):
                 return reason
         return ""
@@ -291,7 +292,7 @@ def any_by_gtid(replicas: Iterable[Instance]) -> bool:
 
 def _is_stopped(channel: ReplicationChannel, primary: Instance | None) -> bool:
     if primary is not None and primary.reading.has_failed and channel.source == primary.key:
-        return channel.sql_state is not ThreadState.ON  # A failover also stops the IO thread.
+        return not channel.is_applying  # A failover also stops the IO thread.
     return not channel.replicating
 
 
@@ -305,25 +306,25 @@ def applier_failure(channels: Iterable[ReplicationChannel]) -> str:
     """Return the error that has stopped an applier; empty if none has, or if a start is enough to end the error."""
     for channel in channels:
         is_transient = channel.sql_errno in (0, _APPLIER_KILLED) or channel.has_given_up_lock
-        if not is_transient and channel.sql_state is not ThreadState.ON:
+        if not is_transient and not channel.is_applying:
             return f"its applier stopped with error {channel.sql_errno}"
     return ""
 
 
 def why_without_gtids(replica: Instance, channels: Iterable[ReplicationChannel], flavor: Flavor | None) -> str:
     """Return why some channels of a replica cannot change their source by GTID; empty if they can."""
-    if replica.flavor is not flavor:
+    if replica.traits is not TRAITS[flavor]:
         return "its GTIDs are of a different flavor than the primary's"
     if not all(channel.gtid_positioning for channel in channels):
         return "it does not use GTID auto-positioning"
     # A server refuses GTID auto-positioning with another gtid_mode; an unread mode cannot contradict it.
-    if flavor is Flavor.MYSQL and replica.gtid_mode.upper() not in ("", "ON", "ON_PERMISSIVE"):
+    if replica.traits.has_gtid_mode and replica.gtid_mode.upper() not in ("", "ON", "ON_PERMISSIVE"):
         return f"its gtid_mode is {replica.gtid_mode}"
     return ""
 
 
 def why_without_log(replica: Instance) -> str:
     """Return why the binary log of a replica lacks the transactions that it has applied; empty if it has them."""
-    if not replica.log_bin:
+    if not replica.has_binary_log:
         return "its binary log is off"
-    return "" if replica.log_replica_updates else "its log_replica_updates is off"
+    return "" if replica.logs_what_it_replicates else "its log_replica_updates is off"

@@ -12,9 +12,8 @@ from dataclasses import astuple
 
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
-from services.shared.topology.channel import ReplicationChannel, ReplicationFilters, ThreadState, Upstream
+from services.shared.topology.channel import ReplicationChannel, ReplicationFilters, Upstream
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.value import altered
 
@@ -83,7 +82,7 @@ def changed_options(channel: ReplicationChannel, accepted: ReplicationChannel) -
 
 
 def is_stopped_by_hand(channel: ReplicationChannel) -> bool:
-    return ThreadState.OFF in (channel.io_state, channel.sql_state) and not (channel.io_errno or channel.sql_errno)
+    return channel.has_stopped_thread and not (channel.io_errno or channel.sql_errno)
 
 
 def described(channel: ReplicationChannel) -> str:
@@ -99,9 +98,9 @@ def channel_option(name: str) -> str:
 
 def why_immovable(channel: ReplicationChannel, server: Instance, members: Sequence[Instance]) -> str:
     """Return why an upstream of a server could not continue on another member, with the remedy; empty if it could."""
-    is_mariadb, settings = server.flavor is Flavor.MARIADB, channel.settings
+    by_position, settings = server.traits.has_gtid_positions, channel.settings
     if not channel.gtid_positioning:
-        option = "MASTER_USE_GTID = slave_pos" if is_mariadb else "SOURCE_AUTO_POSITION = 1"
+        option = "MASTER_USE_GTID = slave_pos" if by_position else "SOURCE_AUTO_POSITION = 1"
         return f"it replicates without GTIDs, and only this server knows its position: set {option}"
     if settings is not None and settings.source_auto_failover:
         return "it changes its source by itself: set SOURCE_CONNECTION_AUTO_FAILOVER = 0"
@@ -112,12 +111,12 @@ def why_immovable(channel: ReplicationChannel, server: Instance, members: Sequen
         )
     for member in members:
         if member.replicating and (start := _lacking_start(channel, server, member)):
-            variable = "gtid_slave_pos" if is_mariadb else "gtid_purged"
+            variable = "gtid_slave_pos" if by_position else "gtid_purged"
             return (
                 f"{member.key} lacks {start}, where the import began, and would import that again as the primary:"
                 f" if it has the data of the first copy, add that position to its {variable}"
             )
-    if not is_mariadb:
+    if not by_position:
         return ""
     if not channel.name and settings is not None and settings.filters not in (None, ReplicationFilters()):
         return "its filters would also apply to replication within the cluster: create it again with a name"

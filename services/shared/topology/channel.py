@@ -247,6 +247,11 @@ class ReplicationChannel(Value, frozen=True):
         return self.lag if self.query_lag is None else self.query_lag
 
     @property
+    def reported_lag(self) -> timedelta | None:
+        """The server's own `Seconds_Behind_Source`; None = it does not replicate. For the lag, ask `known_lag`."""
+        return self.lag
+
+    @property
     def excess_lag(self) -> timedelta | None:
         """The part of its lag that its configured delay does not explain; None = not known."""
         return None if (lag := self.known_lag) is None else max(lag - self.sql_delay, timedelta())

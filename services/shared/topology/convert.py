@@ -36,7 +36,7 @@ drift_from_proto = mapping(Drift, pb.Drift)[1]
 schema_to_proto = mapping(SchemaComparison, pb.SchemaComparison)[0]
 role_to_proto, role_from_proto = enum_mapping(Role, pb.Role.DESCRIPTOR)
 position_to_proto, position_from_proto = mapping(BinlogPosition, pb.BinlogPosition)
-channel_to_proto, channel_from_proto = mapping(ReplicationChannel, pb.ReplicationChannel)
+channel_to_proto, channel_from_proto = mapping(ReplicationChannel, pb.ReplicationChannel, without=["known_lag"])
 upstream_to_proto, upstream_from_proto = mapping(Upstream, pb.Upstream)
 instance_to_proto, instance_from_proto = mapping(Instance, pb.Instance)
 reading_update_to_proto, reading_update_from_proto = mapping(ReadingUpdate, discovery_pb2.ReadingUpdate)

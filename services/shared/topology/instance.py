@@ -268,7 +268,7 @@ class Instance(Value, frozen=True):
             or self.moved
             or self.resolves_elsewhere
             or self.commit_wait
-            or (self.channels_in_use and not self.replicating)
+            or self.has_broken_replication
             or (self.group and self.group.state is not GroupMemberState.ONLINE)
         )
 
@@ -372,6 +372,29 @@ class Instance(Value, frozen=True):
     def is_replicating(self) -> bool:
         """Whether it responds and replicates. `replicating` also holds for the last reading of a dead server."""
         return self.responds and self.replicating
+
+    @property
+    def has_broken_replication(self) -> bool:
+        """Whether it is a replica, and a thread of one of its channels does not run."""
+        return bool(self.channels_in_use) and not self.replicating
+
+    @property
+    def known_lag(self) -> timedelta | None:
+        """The highest lag of its channels; None = it has none, does not respond, or one lag is not known."""
+        lags = [lag for channel in self.channels_in_use if (lag := channel.known_lag) is not None]
+        return max(lags) if self.responds and lags and len(lags) == len(self.channels) else None
+
+    @property
+    def lags(self) -> bool:
+        """Whether a channel in use is known to lag more than is reasonable by default."""
+        return any(channel.lags() for channel in self.channels_in_use)
+
+    @property
+    def uses_gtids(self) -> bool:
+        """Whether its `gtid_mode` is on; without such a mode, whether all its channels are positioned by GTID."""
+        if self.traits.has_gtid_positions:
+            return all(channel.gtid_positioning for channel in self.channels)
+        return self.gtid_mode == "ON"
 
     @property
     def is_receiving(self) -> bool:

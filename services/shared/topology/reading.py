@@ -81,6 +81,11 @@ class Reading(Value, frozen=True):
         return attempted is None or attempted - seen <= window
 
     @property
+    def is_current(self) -> bool:
+        """Whether the last probe succeeded and is recent."""
+        return self.last_check_valid
+
+    @property
     def last_probe_time(self) -> datetime | None:
         """The time of the last probe, whether it has ended or hangs; None = there was none."""
         return max(filter(None, (self.last_attempted_check_time, self.last_checked_time)), default=None)

@@ -12,6 +12,11 @@ from services.shared.topology.server import Flavor
 class Traits:
     """The behaviour of one flavor. A server that was never read has no trait."""
 
+    name: str = "MySQL"
+    version_suffix: str = ""
+    """What follows the numbers where its version is shown."""
+    lacks_default_certificate: bool = False
+    """It may have no TLS certificate unless an operator configures one."""
     has_gtid_sets: bool = False
     """Its GTID state lists each transaction, so gaps and errant transactions show, and can be filled."""
     has_gtid_positions: bool = False
@@ -62,6 +67,9 @@ TRAITS: Final[dict[Flavor | None, Traits]] = {
         has_gtid_sets=True, has_gtid_mode=True, acknowledges_at_shutdown=True, serves_replica_ahead=True
     ),
     Flavor.MARIADB: Traits(
+        name="MariaDB",
+        version_suffix="-MariaDB",
+        lacks_default_certificate=True,
         has_gtid_positions=True,
         lacks_server_uuid=True,
         lacks_super_read_only=True,

@@ -14,6 +14,7 @@ from services.gateway.directory import PublishedPrimary
 from services.gateway.evidence import Evidence, evidence_about, is_safe_to_keep, list_members_to_probe
 from services.shared.registry.durability import AFTER_SYNC, NO_FALLBACK
 from services.shared.registry.policy import Durability, Policy
+from services.shared.topology.convert import instance_from_proto, snapshot_from_proto
 from services.shared.topology.server import CommitWait, SemiSync, WaitCause
 from tests.support.recovery.topologies import primary, replica
 
@@ -50,7 +51,13 @@ def overdue(member: pb.Instance, age_s: int = 20) -> pb.Instance:
 def evidence_of(*others: pb.Instance, grace_s: int = 0) -> Evidence:
     snapshot = pb.TopologySnapshot(instances=[server("p", ""), *others])
     snapshot.snapshot_time.FromDatetime(NOW)
-    return evidence_about(PRIMARY, snapshot, max_age=4 * SECOND, grace=grace_s * SECOND, lost_before=NOW - 50 * SECOND)
+    return evidence_about(
+        PRIMARY,
+        snapshot_from_proto(snapshot),
+        max_age=4 * SECOND,
+        grace=grace_s * SECOND,
+        lost_before=NOW - 50 * SECOND,
+    )
 
 
 @pytest.mark.parametrize(
@@ -91,7 +98,8 @@ def test_relays_that_must_not_be_promoted_are_probed_and_awaited(relays: str) ->
     never: dict[str, Any] = {"promotion_rule": pb.PROMOTION_RULE_MUST_NOT}
     chain = [server(relay, source, **never) for relay, source in zip(relays, f"p{relays}", strict=False)]
     leaf, bystander = server("l", relays[-1]), server("x", io="OFF", **never)
-    assert list_members_to_probe(PRIMARY, [server("p", ""), *chain, leaf, bystander]) == [leaf, *reversed(chain)]
+    members = list(map(instance_from_proto, [server("p", ""), *chain, leaf, bystander]))
+    assert [member.key.host for member in list_members_to_probe(PRIMARY, members)] == ["l", *reversed(relays)]
     assert evidence_of(*chain, leaf) == Evidence(followed_time=NOW)
     assert evidence_of(overdue(chain[0]), *chain[1:], leaf) == Evidence()
     assert evidence_of(server("m", io="CONNECTING", **never), *chain[1:], leaf).doubt
@@ -127,7 +135,9 @@ def test_node_that_has_long_reached_no_server_has_no_evidence(
 ) -> None:
     snapshot = pb.TopologySnapshot(instances=[server("p", "", primary_silent_s), server("a", "p", replica_silent_s)])
     snapshot.snapshot_time.FromDatetime(NOW)
-    evidence = evidence_about(PRIMARY, snapshot, max_age=4 * SECOND, grace=timedelta(), lost_before=lost_before)
+    evidence = evidence_about(
+        PRIMARY, snapshot_from_proto(snapshot), max_age=4 * SECOND, grace=timedelta(), lost_before=lost_before
+    )
     assert (bool(evidence.doubt), evidence.followed_time) == (is_doubted, None)
 
 

@@ -19,7 +19,7 @@ from services.analysis.core.checks.variables import (
 )
 from services.shared.mysql.inspection import KEYLESS_TABLES, VARIABLES
 from services.shared.registry.durability import never_falls_back
-from services.shared.topology.channel import SHORTEST_RETRY_PERIOD, ReplicationChannel, ReplicationFilters, ThreadState
+from services.shared.topology.channel import SHORTEST_RETRY_PERIOD, ReplicationChannel, ReplicationFilters
 from services.shared.topology.key import is_address
 from services.shared.topology.sources import SLOWEST_HEARTBEAT, SLOWEST_RETRY, slow_heartbeat, slow_retry
 
@@ -127,7 +127,7 @@ def _listed(values: Iterable[object]) -> str:
 
 def start(subject: Subject) -> tuple[str, ...]:
     """Return the statements that start the channels with a stopped thread."""
-    stopped = (channel for channel in subject.channels if ThreadState.OFF in (channel.io_state, channel.sql_state))
+    stopped = (channel for channel in subject.channels if channel.has_stopped_thread)
     return tuple(str(subject.dialect.start_replica(channel.name)) for channel in stopped)
 
 

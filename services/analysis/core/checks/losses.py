@@ -122,7 +122,7 @@ def lost_transactions(view: ClusterView) -> Iterator[Seen]:
 def _still_lost(claim: Claim, only_there: GtidSet | None, present: Instance) -> GtidSet | None:
     """Return the recorded or existing transactions of a former primary that the current one lacks; None = unknown."""
     try:
-        if present.flavor is Flavor.MARIADB:
+        if present.traits.has_gtid_positions:
             # MariaDB GTIDs compare by sequence number only, so a higher position of the primary proves nothing.
             return _missing(MariadbGtidSet, claim, only_there, "")
         return _missing(MysqlGtidSet, claim, only_there, present.executed_gtid_set)
@@ -152,7 +152,7 @@ def _missing(kind: type[SetT], claim: Claim, only_there: GtidSet | None, present
 
 
 def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: str) -> Seen:
-    text, former, answers = str(lost), server.key, server.reading.last_check_valid
+    text, former, answers = str(lost), server.key, server.responds
     if export:
         advice = by_hand(
             f"re-apply the missing transactions on {present.key}; `primacy history {export}` shows their file"
@@ -271,7 +271,7 @@ def _errant_by_lineage(instance: Instance, view: ClusterView) -> str:
     ancestors = view.ancestors_of(instance)
     if ancestors is None:
         return ""
-    if instance.flavor is not Flavor.MYSQL:
+    if not instance.traits.has_gtid_sets:
         return instance.errant_gtid_set
     try:
         errant = MysqlGtidSet.parse(instance.errant_gtid_set)

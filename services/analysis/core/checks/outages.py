@@ -17,7 +17,7 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 
 from services.analysis.core.kinds import RULE_KINDS
-from services.analysis.core.replica import CONNECTION_ERRORS, lag_of
+from services.analysis.core.replica import CONNECTION_ERRORS
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
 from services.shared.advice.advice import (
     NO_ADVICE,
@@ -42,7 +42,7 @@ from services.shared.registry.durability import (
 )
 from services.shared.registry.policy import value_text
 from services.shared.replication.readiness import FailedCheck, Grade, Peers, any_by_gtid, readiness_of
-from services.shared.topology.channel import ACCOUNT_ERRORS, TLS_REQUIRED, ReplicationChannel, ThreadState
+from services.shared.topology.channel import ACCOUNT_ERRORS, TLS_REQUIRED, ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -144,10 +144,10 @@ def _lacks_acknowledgers(primary: Instance, view: ClusterView) -> bool:
 
 def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
     for instance in view.in_order():
-        if instance.reading.last_check_valid and instance.group is not None and not instance.group.can_commit:
+        if instance.responds and instance.group is not None and not instance.group.can_commit:
             return _without_majority(instance, instance.group)
-    replaceable = any(instance.reading.last_check_valid for instance in view.in_order() if instance.key != first.key)
-    if not first.reading.last_check_valid:
+    replaceable = any(instance.responds for instance in view.in_order() if instance.key != first.key)
+    if not first.responds:
         others = "" if replaceable else ", and no other server of the cluster can be read"
         return _answer(first, str(first.key)) + others, Advice.of(StartServer.of(first))
     if _lacks_acknowledgers(first, view):
@@ -175,7 +175,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
 
 def _may_have_more(server: Instance, primary: Instance) -> bool:
     """Return whether a server has errant transactions, or is detached and cannot be compared with the primary."""
-    is_detached = server.key != primary.key and server.reading.last_check_valid and not server.sources
+    is_detached = server.key != primary.key and server.responds and not server.sources
     return bool(server.errant_gtid_set) or (is_detached and isinstance(compare(server, primary), Unknown))
 
 
@@ -222,9 +222,9 @@ def unpublished_writers(view: ClusterView) -> Iterator[Seen]:
         elif primary.leads:
             if server.errant_gtid_set and not server.leads:  # Two primaries have their own notice.
                 yield Seen(server.key, f"it is writable and has transactions of its own; {published}")
-        elif server.leads or not any(channel.io_state is ThreadState.ON for channel in server.channels):
+        elif server.leads or not server.is_receiving:
             state = ", which is read-only" if primary.read_only else ""
-            state = state if primary.reading.last_check_valid else ", which does not respond"
+            state = state if primary.responds else ", which does not respond"
             yield Seen(server.key, f"it is writable and does not replicate, but {published}{state}")
 
 
@@ -249,7 +249,7 @@ def down(view: ClusterView) -> Iterator[Seen]:
 
 def refused(view: ClusterView) -> Iterator[Seen]:
     for instance in view.in_order():
-        if instance.reading.failure_kind in INCONCLUSIVE_FAILURES and not instance.reading.last_check_valid:
+        if instance.reading.failure_kind in INCONCLUSIVE_FAILURES and not instance.responds:
             description, remedy = explain_failed_probe(instance)
             yield Seen(instance.key, description, by_hand(f"{remedy}; until then primacy does not monitor that server"))
 
@@ -267,7 +267,7 @@ def unmonitored(view: ClusterView) -> Iterator[Seen]:
             if not (report.idle or report.log_reader)
             if report.server_id not in known_ids and report.server_id not in excluded_ids
             # The list of a server that is down may name replicas that were forgotten since.
-            if server.reading.last_check_valid or report.key in unread
+            if server.responds or report.key in unread
         ]
         if server.group is not None and server is view.reference:
             members = [member.key for member in server.group.members if member.key not in excluded]
@@ -300,7 +300,7 @@ def _advice_for_unread(server: InstanceKey, *first: ByHand) -> Advice:
 def not_online(view: ClusterView) -> Iterator[Seen]:
     for member in view.in_order():
         group = member.group
-        if group is None or member.sources or not member.reading.last_check_valid:
+        if group is None or member.sources or not member.responds:
             continue
         if member.is_outside_group:
             writes = ", and accepts writes that the group does not get" if member.takes_writes else ""
@@ -367,11 +367,11 @@ def impaired(view: ClusterView) -> Iterator[Seen]:
 
 def _error(channel: ReplicationChannel) -> tuple[int, str, str]:
     """Return the error that stopped a channel: number, text and thread; for the applier, the error of its worker."""
-    if channel.sql_errno and channel.sql_state is not ThreadState.ON:
+    if channel.has_applier_failed:
         worker = next((worker for worker in channel.failed_workers if worker.error_number), None)
         number, text = (channel.sql_errno, channel.sql_error) if worker is None else (worker.error_number, worker.error)
         return number, _shorten_row_error(text), "SQL thread"
-    if channel.io_errno and channel.io_state is ThreadState.OFF and channel.io_errno not in CONNECTION_ERRORS:
+    if channel.io_errno and channel.is_receiver_stopped and channel.io_errno not in CONNECTION_ERRORS:
         return channel.io_errno, channel.io_error, "IO thread"
     return 0, "", ""
 
@@ -439,7 +439,7 @@ def _has_missed(replica: Instance, channel: ReplicationChannel, view: ClusterVie
 def not_receiving(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
         source, advice = view.at(channel.source), NO_ADVICE
-        if channel.io_state is ThreadState.ON or _error(channel)[0]:
+        if channel.is_receiving or _error(channel)[0]:
             continue
         if source is not None and source.reading.has_failed:
             primary = view.recorded_primary  # After the failover of a pair, it keeps its channel from the other one.
@@ -449,7 +449,7 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
         elif channel.io_errno in ACCOUNT_ERRORS:  # The error remains when the thread is stopped.
             description = f"{channel.source} has refused its login (error {channel.io_errno}: {channel.io_error})"
             advice = by_hand(refused_login_remedy(channel))
-        elif channel.io_state is ThreadState.OFF:
+        elif channel.is_receiver_stopped:
             description = "its IO thread is stopped"
         else:
             error = f" (error {channel.io_errno}: {channel.io_error})" if channel.io_errno else ""
@@ -460,7 +460,7 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
 
 def not_applying(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
-        if channel.sql_state is ThreadState.OFF and channel.io_state is not ThreadState.OFF and not _error(channel)[0]:
+        if channel.is_applier_stopped and not channel.is_receiver_stopped and not _error(channel)[0]:
             description = f"its SQL thread is stopped, while its IO thread still receives from {channel.source}"
             yield Seen(replica.key, description, channel=channel.name)
 
@@ -472,7 +472,7 @@ def stranded(view: ClusterView) -> Iterator[Seen]:
         return
     cut_off: list[tuple[Instance, Ancestry]] = []
     for instance in view.in_order():
-        if instance.key != primary.key and view.sources[instance.key] and instance.reading.last_check_valid:
+        if instance.key != primary.key and view.sources[instance.key] and instance.responds:
             above = ancestry_of(instance, view.at)
             if above.complete and not above.includes(primary):
                 cut_off.append((instance, above))
@@ -510,8 +510,8 @@ def lagging(view: ClusterView) -> Iterator[Seen]:
     """Report replicas that are behind by their own account, or by their positions although their threads run."""
     reported = set()
     for replica, channel in view.following:
-        lag = lag_of(channel)
-        if lag is None or not channel.lags(view.context.lag) or channel.sql_state is not ThreadState.ON:
+        lag = channel.known_lag
+        if lag is None or not channel.lags(view.context.lag) or not channel.is_applying:
             continue
         delay = f"; {_span(channel.sql_delay)} of this is its configured delay" if channel.sql_delay else ""
         reported.add(replica.key)
@@ -568,7 +568,7 @@ def _read_only_without_source(view: ClusterView) -> Iterator[Instance]:
     for instance in view.in_order():
         if instance.key == view.cluster.primary or view.sources[instance.key] or instance.leads:
             continue
-        if instance.reading.last_check_valid and instance.group is None:
+        if instance.responds and instance.group is None:
             yield instance
 
 
@@ -615,7 +615,7 @@ def lost_centers(instances: Iterable[Instance]) -> Mapping[str, LostDataCenter]:
     unreachable: Counter[str] = Counter()
     for instance in instances:
         known[instance.data_center] += 1
-        unreachable[instance.data_center] += not instance.reading.last_check_valid
+        unreachable[instance.data_center] += not instance.responds
     return {
         name: LostDataCenter(name=name, server_count=count, unreachable_count=unreachable[name])
         for name, count in sorted(known.items())
@@ -650,6 +650,6 @@ def lost_with(instance: Instance, context: Iterable[Instance], lost: Collection[
         context: Its sources and replicas: their loss explains the finding of a server that responds.
         lost: Names of the data centres that are lost.
     """
-    concerned = context if instance.reading.last_check_valid else (instance,)
-    absent = (server.data_center for server in concerned if not server.reading.last_check_valid)
+    concerned = context if instance.responds else (instance,)
+    absent = (server.data_center for server in concerned if not server.responds)
     return next((name for name in absent if name in lost), "")

@@ -25,7 +25,7 @@ def _listing(kind: FailedCheck | Lack, effect: str, remedy: Callable[[Subject, s
 
 
 def _enable_log(subject: Subject, problem: str) -> Fault:
-    if not subject.instance.log_bin:
+    if not subject.instance.has_binary_log:
         return wrong_variable(subject, problem, "log_bin", "binlog", Setting.FILE)
     name, _ = subject.variable("log_replica_updates") or ("log_slave_updates", "")
     return wrong_variable(subject, problem, name, "ON", Setting.RESTART)
@@ -33,7 +33,7 @@ def _enable_log(subject: Subject, problem: str) -> Fault:
 
 def _enable_gtids(subject: Subject, problem: str) -> Fault:
     dialect, statements = subject.dialect, list[str]()
-    if subject.primary is not None and subject.primary.instance.flavor is not dialect.flavor:
+    if subject.primary is not None and not subject.primary.instance.has_flavor_of(subject.instance):
         return Fault(problem, remedy=subject.never_promote)
     option = "MASTER_USE_GTID = slave_pos" if dialect.mariadb else f"{dialect.source_word}_AUTO_POSITION = 1"
     for channel in subject.channels:

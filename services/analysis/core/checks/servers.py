@@ -98,7 +98,7 @@ def _versions(subject: Subject) -> Verdict:
     if not own:
         return Undecided(f"its version {subject.instance.version!r} cannot be parsed")
     others = [server.instance for server in subject.cluster.servers if server is not subject.server]
-    older = [other for other in others if () < other.version_numbers < own and other.flavor is subject.instance.flavor]
+    older = [other for other in others if () < other.version_numbers < own and other.has_flavor_of(subject.instance)]
     if not older:
         return None
     names = ", ".join(f"{other.key} ({other.version})" for other in older)

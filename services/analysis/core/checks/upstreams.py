@@ -11,7 +11,6 @@ from services.shared.replication.upstreams import (
     changed_options,
     channel_of,
     described,
-    is_stopped_by_hand,
     why_immovable,
 )
 from services.shared.topology.channel import ACCOUNT_ERRORS, BINLOG_UNAVAILABLE, ReplicationChannel, UpstreamState
@@ -99,7 +98,7 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
             yield Seen(primary.key, f"it lacks {described(accepted)}", channel=accepted.name)
         elif channel.io_errno in BINLOG_UNAVAILABLE:
             yield _without_binary_log(primary, channel)
-        elif is_stopped_by_hand(channel):
+        elif channel.is_stopped_by_hand:
             yield _about(primary, accepted, "is stopped")
         elif not channel.replicating:
             number, error = (
@@ -113,6 +112,6 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
                     f" and the account on {channel.endpoint}"
                 )
             yield _about(primary, accepted, f"is not replicating{cause}", by_hand(repair))
-        elif channel.lag is not None and channel.lags(view.context.lag):
+        elif (lag := channel.known_lag) is not None and channel.lags(view.context.lag):
             advice = by_hand(f"check SHOW PROCESSLIST on {primary.key} for a long transaction or a lock")
-            yield _about(primary, accepted, f"is {channel.lag.total_seconds():.0f} s behind", advice)
+            yield _about(primary, accepted, f"is {lag.total_seconds():.0f} s behind", advice)

@@ -22,12 +22,7 @@ _LEFT_OUT = (FailedCheck.STOPPED, FailedCheck.LAGS, FailedCheck.DRIFT, FailedChe
 
 def several_writable(view: ClusterView) -> Iterator[Seen]:
     for instance in view.in_order():
-        if (
-            instance.reading.last_check_valid
-            and instance.read_only is False
-            and instance.sources
-            and not instance.co_primary
-        ):
+        if instance.responds and instance.read_only is False and instance.sources and not instance.co_primary:
             description = "it is a replica and not read-only, so a client can write to it by mistake"
             yield Seen(instance.key, description)
 
@@ -57,7 +52,7 @@ def gtid_incomplete(view: ClusterView) -> Iterator[Seen]:
     has_begun = False
     for replica, channel in view.following:
         source = view.at(channel.source)
-        if source is None or source.reading.has_failed or source.flavor is not replica.flavor:
+        if source is None or source.reading.has_failed or not source.has_flavor_of(replica):
             continue
         for server in (source, replica):
             has_begun |= channel.gtid_positioning or server.gtid_mode not in ("", "OFF")

@@ -98,24 +98,21 @@ class Classifiers:
         """Return `classification`, updated with the results of the operator's queries.
 
         A failed query is missing from `rows_by_query`, and its labels keep their values. If a label is NULL, or all
-        queries succeeded and none returned it, the host name pattern provides the label.
+        queries succeeded and none returned it, the host name pattern provides the label. The lag is not kept: an old
+        value would hide the lag that the server reports.
         """
         rows = [next(iter(rows), {}) for name, rows in rows_by_query.items() if name != LAG]
         if rows:
             host_labels = self.match_host_pattern(key)
             if rows_by_query.keys() >= self.get_label_queries().keys():
-                classification = replace(host_labels, lag=classification.lag)
+                classification = host_labels
             columns = {column.lower(): value for row in rows for column, value in row.items()}
             labels = {
                 name: getattr(host_labels, name) if columns[name] is None else _parse_label(name, columns[name])
                 for name in sorted(_LABEL_COLUMNS & columns.keys())
             }
             classification = replace(classification, **labels)
-        return (
-            replace(classification, lag=_parse_lag(_get_first_value(rows_by_query[LAG])))
-            if LAG in rows_by_query
-            else classification
-        )
+        return replace(classification, lag=_parse_lag(_get_first_value(rows_by_query.get(LAG, ()))))
 
 
 def _parse_label(name: str, value: object) -> Any:

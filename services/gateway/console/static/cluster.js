@@ -217,7 +217,7 @@ function details(server) {
   if (source?.stopped) return source.io === 'on' ? 'SQL thread stopped' : source.stopped;
   return [
     server.version?.replace(/-.*/, ''),
-    source && (source.lag === undefined ? 'lag unknown' : source.lag > (source.delay ?? 0) ? `${span(source.lag * 1_000)} behind` : 'up to date'),
+    source && (source.lag === undefined ? 'lag unknown' : source.excessLag ? `${span(source.lag * 1_000)} behind` : 'up to date'),
     source?.delay && `delayed ${span(source.delay * 1_000)}`,
     server.semiSync?.source ? semiSyncOfSource(server.semiSync) : source && server.semiSync?.replica && 'acknowledges',
     source?.positions && 'no GTID',
@@ -404,7 +404,7 @@ function factsOf(instance) {
     ...channels.flatMap((channel) => [
       ['Source', channel.source],
       ['Receiver, applier', [channel.ioState, channel.sqlState].map((each) => (each ?? 'unknown').replace('THREAD_STATE_', '').toLowerCase()).join(', ')],
-      ['Lag', channel.lag ? span(duration(channel.lag)) : 'unknown'],
+      ['Lag', channel.knownLag ? span(duration(channel.knownLag)) : 'unknown'],
       ['Error', channel.ioError || channel.sqlError],
     ]),
     ['Semi-sync', semiSync.sourceEnabled && `waits for ${semiSync.waitForReplicaCount ?? '?'} of ${semiSync.clients ?? '?'} replicas`],

@@ -176,7 +176,7 @@ const words = (name, server) =>
 function lagOf(replicas) {
   const lags = replicas.filter((each) => !each.down && !each.downtime).flatMap((each) => each.sources ?? []);
   if (lags.some((source) => source.lag === undefined)) return null;
-  return Math.max(0, ...lags.map((source) => source.lag - (source.delay ?? 0)));
+  return Math.max(0, ...lags.map((source) => source.excessLag ?? 0));
 }
 
 const NOT_READY = { 'anti-flapping': 'is on hold', 'recovery-blocked': 'is blocked', 'failover-refused': 'is not possible' };

@@ -30,7 +30,7 @@ export function serverTable(id, cluster, servers) {
       roleOf(name, server, cluster) || 'replica',
       threads(server),
       lag(server),
-      isPrimary ? NONE : (transactionsBehind(readingOf(name), readingOf(cluster.primary))?.toLocaleString('en') ?? NONE),
+      isPrimary ? NONE : (transactionsBehind(server, readingOf(name), readingOf(cluster.primary))?.toLocaleString('en') ?? NONE),
       semiSync(server),
       ...(agents ? [freeDisk(agents[name])] : []),
       readiness(cluster.health?.replicas?.[name]),
@@ -98,10 +98,10 @@ function readiness(verdict) {
  * Two servers are read at different moments. With 1,000 writes a second and readings 2 s apart, a replica that is up to
  * date would seem 2,000 behind. So a replica that is receiving is compared with what it has received itself.
  */
-export function transactionsBehind(replica, primary) {
+function transactionsBehind({ down, old, sources: [source] = [] }, replica, primary) {
   const [channel] = replica?.channels ?? [];
   if (!replica?.executedGtidSet || !primary?.executedGtidSet || (channel && !channel.gtidPositioning)) return undefined;
-  const isReceiving = replica.reading?.lastCheckValid && channel?.ioState === 'THREAD_STATE_ON';
+  const isReceiving = !down && !old && channel && source && (!source.stopped || source.io === 'on');
   return countMissing(isReceiving ? (channel.receivedGtidSet ?? '') : primary.executedGtidSet, replica.executedGtidSet);
 }
 

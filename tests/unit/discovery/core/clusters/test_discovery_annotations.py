@@ -43,18 +43,19 @@ def test_places_and_aliases_are_told_from_names() -> None:
     assert classifiers.match_host_pattern(key("other")) == Classification()
 
 
-def test_what_queries_say_is_shown_and_what_they_do_not_say_stays() -> None:
+def test_what_queries_say_is_shown_and_labels_outlast_a_failed_query() -> None:
     topology = topology_of(P, R1)
     labels = {"data_center": "east", "PROMOTION_RULE": "Prefer_Not", "semi_sync_priority": 2, "other": 1}
     known = classified(Classification(), {"labels": [labels], "lag": [{"x": "31.5"}]})
     topology.set_classification(key("r1"), known, (), at(5))
+    topology.apply(result(R1, at_s=5.5))
+    assert topology.instances[key("r1")].known_lag == timedelta(seconds=31.5)
     failed = (ReadingGap("labels", 1146, "no such table"),)
     topology.set_classification(key("r1"), classified(known, {}), failed, at(6))
     topology.apply(result(R1, at_s=7))
     found = topology.instances[key("r1")]
     assert (found.data_center, found.promotion_rule, found.semi_sync.priority) == ("east", PromotionRule.PREFER_NOT, 2)
-    assert found.channels[0].query_lag == timedelta(seconds=31.5)
-    assert found.channels[0].lags()
+    assert found.channels[0].query_lag is None  # An old value would hide the lag that the server reports.
     assert found.reading.gaps
     assert found.reading.gaps == failed
 
