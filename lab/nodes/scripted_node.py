@@ -85,7 +85,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
         self.progress_s = 1.0
         self._fleet = health_pb2.FleetHealth(verdict=health_pb2.VERDICT_HEALTHY)
         self._methods = all_methods()
-        self._streams: dict[str, list[asyncio.Queue[Message]]] = {}
+        self._streams: dict[str, list[asyncio.Queue[Message | None]]] = {}
         self.first: dict[str, Callable[[], Message]] = {
             "WatchTopology": self._snapshot,
             "WatchHealth": self._health,
@@ -97,6 +97,11 @@ class ScriptedNode(grpc.GenericRpcHandler):
         """Send a message to everybody who watches."""
         for queue in self._streams.get(name, ()):
             queue.put_nowait(message)
+
+    def end(self, name: str) -> None:
+        """End the open streams of a method."""
+        for queue in self._streams.get(name, ()):
+            queue.put_nowait(None)
 
     def readers(self, name: str) -> int:
         """Return how often a stream was opened."""
@@ -150,7 +155,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
 
     def _stream(self, method: Method) -> Any:
         async def call(_request: Any, _: Any) -> AsyncIterator[Message]:
-            queue: asyncio.Queue[Message] = asyncio.Queue()
+            queue: asyncio.Queue[Message | None] = asyncio.Queue()
             self._streams.setdefault(method.name, []).append(queue)
             first = self.first.get(method.name)
             yield method.response() if first is None else first()
@@ -160,6 +165,8 @@ class ScriptedNode(grpc.GenericRpcHandler):
                         message = await queue.get()
                 except TimeoutError:
                     message = self._progress(method)
+                if message is None:
+                    return
                 yield message
 
         return call

@@ -12,8 +12,9 @@ from functools import partial
 from typing import Final, NoReturn, TypeVar
 
 from primacy.analysis.v1.analysis_pb2 import LostDataCenter, PreflightResponse
+from primacy.consensus.v1 import journal_pb2
 
-from services.analysis.clients import JournalClient, PeerClients
+from services.analysis.clients import PeerClients, journal_changes_in
 from services.analysis.convert import inspection_from_proto
 from services.analysis.core.analyst import Analyst, TopologyEvent
 from services.analysis.core.changelog import FindingChange, NotWritten, Past, Unwritten
@@ -22,9 +23,8 @@ from services.analysis.core.description import Explanation, is_listed, place_of,
 from services.analysis.core.evidence import PeerVotes, ProbeRequests
 from services.analysis.core.kinds import Notice, Severity
 from services.analysis.core.model import AnalysisLimits, FindingChanges, PeerMessage, Reported, VoteChanges
-from services.analysis.core.registry import JournalChanges
 from services.analysis.ports import Health, TopologySource
-from services.shared.registry.client import RegistryClient
+from services.shared.group.follower import ConsensusFollower
 from services.shared.registry.items import Registry
 from services.shared.runtime.clock import until_tick_s
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, InstanceUnknown, InvalidField
@@ -69,8 +69,7 @@ class AnalysisApp:
         limits: AnalysisLimits,
         watcher_limit: int,
         *,
-        registry: RegistryClient | None = None,
-        recoveries: JournalClient | None = None,
+        consensus: ConsensusFollower | None = None,
         peers: PeerClients | None = None,
         node: str = "",
         write: Callable[[Unwritten], Awaitable[None]] | None = None,
@@ -81,16 +80,14 @@ class AnalysisApp:
         Args:
             health: Receives a report whenever the stream from discovery starts or breaks.
             watcher_limit: Number of unread changes after which a watcher is disconnected.
-            registry: Provides the registry of consensus; None = there is no consensus service.
-            recoveries: Provides the recoveries that have ended; None = they are not recorded.
+            consensus: Provides the registry and the recoveries that have ended; None = there is no such service.
             write: Stores changes of findings, or raises `NotWritten`; None = they are not stored.
             past: The changelog that an earlier process stored.
         """
         self._source = source
         self._health = health
         self._clock = clock
-        self._registry = registry
-        self._recoveries = recoveries
+        self._consensus = consensus
         self._peers = peers
         self._analyst = Analyst(limits, PeerVotes(node))
         self._peer_tasks: dict[str, asyncio.Task[NoReturn]] = {}
@@ -111,10 +108,13 @@ class AnalysisApp:
                 # A finding that is made before would seem to need the agreement of no other node.
                 await self._find_peers(tasks, self._peers)
             tasks.create_task(resubscribe(self._source.watch, self._take, self._note_lost))
-            if self._registry is not None:
-                tasks.create_task(resubscribe(self._registry.watch, self._take_registry, self._lose_registry))
-            if self._recoveries is not None:
-                tasks.create_task(resubscribe(self._recoveries.watch, self._take_recoveries, self._lose_recoveries))
+            if (consensus := self._consensus) is not None:
+                # While consensus is lost, its last data stays in use: recovery checks it again before it acts.
+                lose_registry, lose_journal = (
+                    partial(self._note_unavailable, name) for name in ("consensus", "journal")
+                )
+                tasks.create_task(consensus.follow_registry(self._take_registry, lose_registry))
+                tasks.create_task(consensus.follow_recoveries(self._take_recoveries, lose_journal, only_closed=True))
             tasks.create_task(self._keep_changelog())
             tasks.create_task(self._keep_time())
             tasks.create_task(self._review())
@@ -125,7 +125,7 @@ class AnalysisApp:
         self._publish(self._analyst.take(event, self._clock()))
         await self._note_alive()
 
-    async def _take_registry(self, registry: Registry, first: bool) -> None:
+    def _take_registry(self, registry: Registry) -> None:
         before = self._analyst.setting_problems
         self._publish(self._analyst.take_registry(registry, self._clock()))
         self._note_available("consensus")
@@ -133,17 +133,9 @@ class AnalysisApp:
             if problem not in before:
                 log.warning("analysis.setting_invalid", extra={"problem": problem})
 
-    async def _lose_registry(self, problem: str) -> None:
-        """Log the loss of consensus; known entries stay in use, because recovery checks the registry before it acts."""
-        self._note_unavailable("consensus", problem)
-
-    async def _take_recoveries(self, changes: JournalChanges, first: bool) -> None:
-        self._analyst.take_recoveries(changes)
+    def _take_recoveries(self, message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
+        self._analyst.take_recoveries(journal_changes_in(message))
         self._note_available("journal")
-
-    async def _lose_recoveries(self, problem: str) -> None:
-        """Log the loss of the journal; known recoveries stay in use: recovery reads the journal before it acts."""
-        self._note_unavailable("journal", problem)
 
     async def _find_peers(self, tasks: asyncio.TaskGroup, peers: PeerClients) -> None:
         """Follow the votes of the group's other members; return once the membership is known."""
@@ -161,11 +153,11 @@ class AnalysisApp:
         tasks.create_task(peers.membership.follow(changed))
 
     async def _follow_peer(self, peers: PeerClients, endpoint: str) -> NoReturn:
-        async def take(message: PeerMessage, first: bool) -> None:
+        def take(message: PeerMessage, first: bool) -> None:
             self._publish(self._analyst.take_peer_message(endpoint, message, self._clock(), first=first))
             self._note_available(endpoint)
 
-        async def lose(problem: str) -> None:
+        def lose(problem: str) -> None:
             self._publish(self._analyst.lose_peer(endpoint, self._clock()))
             self._note_unavailable(endpoint, problem)
 

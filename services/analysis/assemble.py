@@ -10,11 +10,11 @@ import grpc
 from primacy.analysis.v1 import analysis_pb2_grpc, verdict_pb2_grpc
 
 from services.analysis.app import AnalysisApp
-from services.analysis.clients import DiscoveryClient, JournalClient, PeerClients
+from services.analysis.clients import DiscoveryClient, PeerClients
 from services.analysis.core.changelog import Past, Unwritten
 from services.analysis.server import ERROR_DOMAIN, ERRORS, SERVICE_NAME, AnalysisServicer, VerdictServicer
 from services.analysis.settings import AnalysisSettings
-from services.shared.registry.client import RegistryClient
+from services.shared.group.follower import ConsensusFollower
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.rpc.assembly import Api, OpenChannel, SetServing
@@ -76,8 +76,7 @@ async def assemble(settings: AnalysisSettings, ports: AnalysisPorts) -> AsyncIte
             utc_now,
             settings.limits,
             settings.watcher_limit,
-            registry=RegistryClient(consensus, settings.consensus_endpoint),
-            recoveries=JournalClient(consensus, settings.consensus_endpoint),
+            consensus=ConsensusFollower(consensus),
             peers=PeerClients(peers, settings.node, settings.peer_silence),
             node=settings.node,
             write=ports.write_changelog,

@@ -13,7 +13,7 @@ from typing import Final
 import grpc
 from google.protobuf.message import DecodeError
 from primacy.analysis.v1 import verdict_pb2, verdict_pb2_grpc
-from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc
+from primacy.consensus.v1 import journal_pb2
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2
 
@@ -25,7 +25,6 @@ from services.shared.mapping import time_from_proto
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.grpc_client import follow
 from services.shared.runtime.rpc.peers import Peers
-from services.shared.runtime.rpc.progress import QUIET, QUIET_SILENCE
 from services.shared.runtime.rpc.status import transport_message
 from services.shared.runtime.security.callers import forwarded_caller
 from services.shared.topology.convert import key_from_proto, key_to_proto
@@ -101,18 +100,8 @@ _SUCCEEDED: Final = frozenset(
 _AUTOMATIC: Final = "automatic"
 
 
-class JournalClient:
-    """Watches the journal of one consensus member for recoveries that have ended."""
-
-    def __init__(self, channel: grpc.aio.Channel, endpoint: str) -> None:
-        self._stub = journal_pb2_grpc.JournalServiceStub(channel)
-        self._name = f"the journal at {endpoint}"
-
-    async def watch(self) -> AsyncGenerator[JournalChanges, None]:
-        call = self._stub.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True), metadata=QUIET)
-        async with aclosing(follow(call, self._name, QUIET_SILENCE)) as messages:
-            async for message in messages:
-                yield JournalChanges(tuple(ended_in(message.changed)), tuple(message.removed_recovery_ids))
+def journal_changes_in(message: journal_pb2.WatchRecordsResponse) -> JournalChanges:
+    return JournalChanges(tuple(ended_in(message.changed)), tuple(message.removed_recovery_ids))
 
 
 def ended_in(records: Iterable[journal_pb2.RecoveryRecord]) -> Iterator[EndedRecovery]:

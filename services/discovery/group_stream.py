@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable, Iterable
-from typing import Any, NoReturn
+from collections.abc import Iterable
+from dataclasses import replace
+from functools import partial
 
-from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc
+from primacy.consensus.v1 import journal_pb2
 
 from services.discovery.app import DiscoveryApp
 from services.discovery.convert import directory_entry_from_proto
 from services.discovery.core.model import DirectoryEntry
-from services.shared.registry.client import RegistryClient
+from services.shared.group.follower import ConsensusFollower
+from services.shared.registry.items import Registry
 from services.shared.runtime.rpc.assembly import OpenChannel
-from services.shared.runtime.rpc.grpc_client import follow, resubscribe
-from services.shared.runtime.rpc.progress import QUIET, QUIET_SILENCE
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
@@ -31,55 +31,46 @@ async def follow_consensus(
         directory_read: Set when the app has received the directory.
     """
     known: dict[str, DirectoryEntry] = {}
+    versions: dict[str, int] = {}
+    lost: set[str] = set()
 
-    def take_primaries(message: journal_pb2.WatchClustersResponse, first: bool) -> None:
-        entries = map(directory_entry_from_proto, message.changed)
+    def take_registry(registry: Registry) -> None:
+        lost.discard("registry")
+        app.apply_registry(registry)
+
+    def entry_of(record: journal_pb2.ClusterRecord) -> DirectoryEntry:
+        entry = directory_entry_from_proto(record)
+        # A record is read again after a step of the clock. That moves the ends of its drains, but must not move a
+        # removal to after the time when its server was discovered again.
+        if versions.get(entry.cluster_id) == record.version:
+            return replace(entry, forgotten=known[entry.cluster_id].forgotten)
+        versions[entry.cluster_id] = record.version
+        return entry
+
+    def take_clusters(message: journal_pb2.WatchClustersResponse, first: bool) -> None:
+        lost.discard("directory")
         # Many changes of a record concern nothing that discovery uses, such as back-offs and effects of steps.
-        if changed := [entry for entry in entries if entry != known.get(entry.cluster_id)]:
+        if changed := [entry for entry in map(entry_of, message.changed) if entry != known.get(entry.cluster_id)]:
             known.update((entry.cluster_id, entry) for entry in changed)
             app.set_directory(changed)
         directory_read.set()
 
-    def take_records(message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
+    def take_recoveries(message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
+        lost.discard("journal")
         if message.changed and not first:  # The first message contains all stored records, which are not new.
             app.note_changed(changed_in(message.changed))
 
-    async with open_channel(endpoint) as channel, asyncio.TaskGroup() as tasks:
-        journal = journal_pb2_grpc.JournalServiceStub(channel)
-        registry = RegistryClient(channel, endpoint)
-
-        def primaries() -> AsyncGenerator[Any, None]:
-            call = journal.WatchClusters(journal_pb2.WatchClustersRequest(), metadata=QUIET)
-            return follow(call, endpoint, QUIET_SILENCE)
-
-        def records() -> AsyncGenerator[Any, None]:
-            call = journal.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True), metadata=QUIET)
-            return follow(call, endpoint, QUIET_SILENCE)
-
-        tasks.create_task(_keep("registry", endpoint, registry.watch, lambda changed, _: app.apply_registry(changed)))
-        tasks.create_task(_keep("directory", endpoint, primaries, take_primaries))
-        tasks.create_task(_keep("journal", endpoint, records, take_records))
-
-
-async def _keep(
-    stream: str, endpoint: str, watch: Callable[[], AsyncGenerator[Any, None]], take: Callable[[Any, bool], None]
-) -> NoReturn:
-    """Pass each message of a stream to `take`, with whether it is the first since the stream was opened."""
-    lost = False
-
-    async def received(message: Any, first: bool) -> None:
-        nonlocal lost
-        lost = False
-        take(message, first)
-
-    async def lose(problem: str) -> None:
-        nonlocal lost
-        if not lost:
+    def lose(stream: str, problem: str) -> None:
+        if stream not in lost:
+            lost.add(stream)
             fields = {"stream": stream, "endpoint": endpoint, "problem": problem}
             log.warning("discovery.consensus_unavailable", extra=fields)
-        lost = True
 
-    await resubscribe(watch, received, lose)
+    async with open_channel(endpoint) as channel, asyncio.TaskGroup() as tasks:
+        consensus = ConsensusFollower(channel)
+        tasks.create_task(consensus.follow_registry(take_registry, partial(lose, "registry")))
+        tasks.create_task(consensus.follow_clusters(take_clusters, partial(lose, "directory")))
+        tasks.create_task(consensus.follow_recoveries(take_recoveries, partial(lose, "journal"), only_closed=True))
 
 
 def changed_in(records: Iterable[journal_pb2.RecoveryRecord]) -> frozenset[InstanceKey]:

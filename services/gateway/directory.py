@@ -5,23 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final
 
 import grpc
 from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc, journal_pb2, journal_pb2_grpc, primary_pb2, primary_pb2_grpc
+from primacy.consensus.v1 import journal_pb2, primary_pb2
 from primacy.recovery.v1 import recovery_pb2
 
-from services.shared.registry.client import RegistryClient
+from services.shared.group.follower import ConsensusFollower
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import MIN_LENIENT_TIMEOUT, Policy, effective_policy
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.rpc.grpc_client import follow
-from services.shared.runtime.rpc.progress import QUIET, QUIET_SILENCE
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
@@ -63,16 +59,13 @@ class DirectoryFollower:
     """Follows the directory of primaries, running failovers, and the leadership."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
-        self._directory = primary_pb2_grpc.PrimaryServiceStub(channel)
-        self._group = consensus_pb2_grpc.GroupServiceStub(channel)
-        self._journal = journal_pb2_grpc.JournalServiceStub(channel)
+        self._consensus = ConsensusFollower(channel, silence=_SILENCE, max_pause_s=_RETRY_S)
         self._replaced: dict[str, tuple[str, int]] = {}
         """Endpoint of the old primary and epoch of the new one (0 = not published yet), by the id of the failover."""
         self._by_id: dict[str, primary_pb2.Primary] = {}
         self._by_name: dict[str, PublishedPrimary] = {}
         self._holders: dict[str, str] = {}
         """The cluster that each alias belongs to."""
-        self._items = RegistryClient(channel, "this node")
         self.registry = Registry()
         self._effective: dict[PublishedPrimary, Policy] = {}
         self._drain_ends: dict[str, tuple[int, float]] = {}
@@ -156,29 +149,24 @@ class DirectoryFollower:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(_repeat(self._follow_primaries))
-            tasks.create_task(_repeat(self._follow_failovers))
-            tasks.create_task(_repeat(self._follow_leader))
-            tasks.create_task(_repeat(self._follow_policies))
+            tasks.create_task(self._consensus.follow_primaries(self._take_primaries, _log_loss))
+            tasks.create_task(self._consensus.follow_recoveries(self._take_recoveries, _log_loss))
+            tasks.create_task(self._consensus.follow_leader(self._take_leader, self._lose_leader))
+            tasks.create_task(self._consensus.follow_registry(self._take_registry, _log_loss))
 
-    async def _follow_policies(self) -> None:
-        async for registry in self._items.watch():
-            self.registry, self._effective = registry, {}
+    def _take_registry(self, registry: Registry) -> None:
+        self.registry, self._effective = registry, {}
 
-    async def _follow_primaries(self) -> None:
-        first = True
-        call = self._directory.WatchPrimaries(primary_pb2.WatchPrimariesRequest())
-        async for message in follow(call, "consensus", _SILENCE):
-            self._heard_at, self._staleness_s = monotonic_s(), message.staleness.ToTimedelta().total_seconds()
-            if self._staleness_s <= _STALE_S:
-                self.leader_contact_at = self._heard_at - self._staleness_s
-            if first:
-                self._by_id, self._known = {}, True
-            for cluster_id in message.removed_cluster_ids:
-                self._by_id.pop(cluster_id, None)
-            if first or message.changed or message.removed_cluster_ids:
-                self._take(message.changed)
-            first = False
+    def _take_primaries(self, message: primary_pb2.WatchPrimariesResponse, first: bool) -> None:
+        self._heard_at, self._staleness_s = monotonic_s(), message.staleness.ToTimedelta().total_seconds()
+        if self._staleness_s <= _STALE_S:
+            self.leader_contact_at = self._heard_at - self._staleness_s
+        if first:
+            self._by_id, self._known = {}, True
+        for cluster_id in message.removed_cluster_ids:
+            self._by_id.pop(cluster_id, None)
+        if first or message.changed or message.removed_cluster_ids:
+            self._take(message.changed)
 
     def _take(self, changed: Any) -> None:
         """Apply changed entries. A server may choose the alias of its cluster, so one in use stays with its cluster."""
@@ -214,25 +202,23 @@ class DirectoryFollower:
         changed, self.next_change = self.next_change, asyncio.Event()
         changed.set()
 
-    async def _follow_failovers(self) -> None:
-        known: dict[str, tuple[str, int]] = {}
-        call = self._journal.WatchRecords(journal_pb2.WatchRecordsRequest(), metadata=QUIET)
-        async for message in follow(call, "consensus", QUIET_SILENCE):
-            for record in message.changed:
-                known.pop(record.recovery_id, None)
-                recovery = recovery_pb2.Recovery.FromString(record.data) if record.open else None
-                if recovery is not None and _replaces_primary(recovery):
-                    known[record.recovery_id] = plain(record.failed_instance), recovery.epoch
-            if known != self._replaced:
-                self._replaced = dict(known)
-                self.notify_change()
+    def _take_recoveries(self, message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
+        replaced = {} if first else dict(self._replaced)
+        for record in message.changed:
+            replaced.pop(record.recovery_id, None)
+            recovery = recovery_pb2.Recovery.FromString(record.data) if record.open else None
+            if recovery is not None and _replaces_primary(recovery):
+                replaced[record.recovery_id] = plain(record.failed_instance), recovery.epoch
+        if replaced != self._replaced:
+            self._replaced = replaced
+            self.notify_change()
 
-    async def _follow_leader(self) -> None:
-        try:
-            async for message in follow(self._group.WatchLeader(pb.WatchLeaderRequest()), "consensus", _SILENCE):
-                self.leads, self.leader = message.leads_with_lease, message.leader.name
-        finally:
-            self.leads, self.leader = False, ""
+    def _take_leader(self, message: pb.WatchLeaderResponse, first: bool) -> None:
+        self.leads, self.leader = message.leads_with_lease, message.leader.name
+
+    def _lose_leader(self, problem: str) -> None:
+        self.leads, self.leader = False, ""
+        _log_loss(problem)
 
 
 def _replaces_primary(recovery: recovery_pb2.Recovery) -> bool:
@@ -249,10 +235,5 @@ def plain(instance: str) -> str:
     return instance.replace("[", "").replace("]", "")
 
 
-async def _repeat(work: Callable[[], Awaitable[None]]) -> None:
-    while True:
-        try:
-            await work()
-        except DependencyUnavailable as error:
-            log.debug("consensus.unavailable", extra={"problem": str(error)})
-        await asyncio.sleep(_RETRY_S)
+def _log_loss(problem: str) -> None:
+    log.debug("consensus.unavailable", extra={"problem": problem})

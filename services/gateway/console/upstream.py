@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from datetime import timedelta
+from functools import partial
 from typing import Final
 
 import grpc
@@ -15,9 +16,7 @@ from primacy.consensus.v1 import (
     consensus_pb2,
     consensus_pb2_grpc,
     journal_pb2,
-    journal_pb2_grpc,
     primary_pb2,
-    primary_pb2_grpc,
     registry_pb2,
     registry_pb2_grpc,
 )
@@ -26,6 +25,7 @@ from primacy.recovery.v1 import health_pb2, health_pb2_grpc, recovery_pb2, recov
 
 from services.gateway.console import rows
 from services.gateway.console.board import Board
+from services.shared.group.follower import ConsensusFollower
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.grpc_client import end_if_cancelled, follow
 from services.shared.runtime.rpc.status import transport_message
@@ -62,8 +62,7 @@ class BoardFeed:
         consensus = channels["consensus"]
         self._group: consensus_pb2_grpc.GroupServiceAsyncStub = consensus_pb2_grpc.GroupServiceStub(consensus)
         self._registry: registry_pb2_grpc.RegistryServiceAsyncStub = registry_pb2_grpc.RegistryServiceStub(consensus)
-        self._directory: primary_pb2_grpc.PrimaryServiceAsyncStub = primary_pb2_grpc.PrimaryServiceStub(consensus)
-        self._journal: journal_pb2_grpc.JournalServiceAsyncStub = journal_pb2_grpc.JournalServiceStub(consensus)
+        self._consensus = ConsensusFollower(consensus, silence=_SILENCE)
         self._readers = 0
         self._tasks: list[asyncio.Task[None]] = []
         self._end: asyncio.TimerHandle | None = None
@@ -91,14 +90,15 @@ class BoardFeed:
 
     def _start(self) -> list[asyncio.Task[None]]:
         self._withdraw_vote("waiting for the recovery service of this node")
+        lose_consensus = partial(self.board.put, "silent/consensus")
         return [
             asyncio.create_task(work)
             for work in (
                 self._publish(),
                 self._repeat("discovery", self._follow_topology),
                 self._repeat("analysis", self._follow_findings),
-                self._repeat("consensus", self._follow_primaries),
-                self._repeat("consensus", self._follow_recoveries),
+                self._consensus.follow_primaries(self._take_primaries, lose_consensus),
+                self._consensus.follow_recoveries(self._take_recoveries, lose_consensus),
                 self._repeat("consensus", self._poll_group),
                 self._repeat("recovery", self._poll_blockers),
                 self._repeat("recovery", self._follow_health),
@@ -176,22 +176,20 @@ class BoardFeed:
             for name, value in values.items():
                 self.board.put(f"findings/{name}", value)
 
-    async def _follow_primaries(self) -> None:
-        call = self._directory.WatchPrimaries(primary_pb2.WatchPrimariesRequest())
-        async for message in follow(call, "consensus", _SILENCE):
-            self._responds("consensus")
-            for primary in message.changed:
-                self.board.put(f"primary/{primary.cluster_id}", rows.primary_row(primary))
-            for cluster_id in message.removed_cluster_ids:
-                self.board.put(f"primary/{cluster_id}", None)
+    def _take_primaries(self, message: primary_pb2.WatchPrimariesResponse, first: bool) -> None:
+        self._responds("consensus")
+        changed = {primary.cluster_id: rows.primary_row(primary) for primary in message.changed}
+        self._put_rows("primary", changed, message.removed_cluster_ids, first=first)
 
-    async def _follow_recoveries(self) -> None:
-        call = self._journal.WatchRecords(journal_pb2.WatchRecordsRequest())
-        async for message in follow(call, "consensus", _SILENCE):
-            for record in message.changed:
-                self.board.put(f"recovery/{record.recovery_id}", rows.recovery_row(record))
-            for recovery_id in message.removed_recovery_ids:
-                self.board.put(f"recovery/{recovery_id}", None)
+    def _take_recoveries(self, message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
+        changed = {record.recovery_id: rows.recovery_row(record) for record in message.changed}
+        self._put_rows("recovery", changed, message.removed_recovery_ids, first=first)
+
+    def _put_rows(self, kind: str, changed: Mapping[str, rows.Row], removed: Iterable[str], *, first: bool) -> None:
+        if first:  # A new stream does not name the rows that were removed while none was open.
+            self.board.replace(kind, changed)
+        for name, row in (*changed.items(), *dict.fromkeys(removed).items()):
+            self.board.put(f"{kind}/{name}", row)
 
     async def _poll_group(self) -> None:
         while True:

@@ -84,6 +84,7 @@ class ConsensusClient:
     """The journal, the directory and the lease of the group, through the local member."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
+        self.channel = channel
         self.group = pb_grpc.GroupServiceStub(channel)
         self.registry = registry_pb2_grpc.RegistryServiceStub(channel)
         self.state = state_pb2_grpc.StateServiceStub(channel)

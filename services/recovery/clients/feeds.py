@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final
@@ -34,9 +34,9 @@ from services.recovery.messages.convert import (
     primary_from_proto,
     record_from_proto,
 )
+from services.shared.group.follower import ConsensusFollower
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.rpc.grpc_client import follow, resubscribe
-from services.shared.runtime.rpc.progress import QUIET, QUIET_SILENCE
+from services.shared.runtime.rpc.grpc_client import Lose, Take, follow, resubscribe
 from services.shared.runtime.system import in_thread
 from services.shared.topology.convert import (
     cluster_from_proto,
@@ -51,16 +51,13 @@ from services.shared.topology.key import InstanceKey
 log = logging.getLogger(__name__)
 
 _LEADER: Final = "consensus leader"
-_WITH_CALENDAR_TIMES: Final = ("consensus primaries", "consensus registry")
-"""The streams with pauses, schedules and downtimes."""
-_QUIET: Final = ("consensus records", "consensus primaries", "consensus registry")
-"""The stream of the leader shows whether consensus responds."""
 _DEFERRED: Final = ("discovery", "analysis", "consensus records")
 _DEFER_S: Final = 0.5
 _DEFER_EVERY_S: Final = 5.0
 """A follower does not fall behind for longer if many primaries fail in turn."""
 _LONG: Final = 100_000
 """Length from which a GTID set is parsed in advance."""
+_Follow = Callable[[Take[Any], Lose], Awaitable[None]]
 
 
 class Feeds:
@@ -85,7 +82,6 @@ class Feeds:
             apply_keys: Called with each message of the registry, and whether it is the first of its stream.
         """
         self._node_state = node_state
-        self._silence = silence
         self._changed = changed
         self._led = led
         self._apply_keys = apply_keys
@@ -102,16 +98,23 @@ class Feeds:
         topology = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
         findings = analysis_pb2_grpc.AnalysisServiceStub(analysis)
         with_evidence = partial(analysis_pb2.WatchFindingsRequest, view=analysis_pb2.FINDING_VIEW_FULL)
-        group, records, registry = consensus.group, consensus.records, consensus.registry
-        self._streams: dict[str, tuple[Callable[..., Any], Callable[[], Any], Callable[[Any, bool], None]]] = {
-            "discovery": (topology.WatchTopology, self._follower.request, self._take_topology),
-            "analysis": (findings.WatchFindings, with_evidence, self._take_findings),
-            _LEADER: (group.WatchLeader, consensus_pb2.WatchLeaderRequest, self._take_leader),
-            "consensus records": (records.WatchRecords, journal_pb2.WatchRecordsRequest, self._take_records),
-            "consensus primaries": (records.WatchClusters, journal_pb2.WatchClustersRequest, self._take_primaries),
-            "consensus registry": (registry.WatchRegistry, registry_pb2.WatchRegistryRequest, self._take_registry),
+        group = ConsensusFollower(consensus.channel, silence=silence)
+
+        def follower_of(name: str, method: Callable[[Any], Any], request: Callable[[], Any]) -> _Follow:
+            return partial(resubscribe, lambda: follow(method(request()), name, silence))
+
+        self._streams: dict[str, tuple[_Follow, Callable[[Any, bool], None]]] = {
+            "discovery": (
+                follower_of("discovery", topology.WatchTopology, self._follower.request),
+                self._take_topology,
+            ),
+            "analysis": (follower_of("analysis", findings.WatchFindings, with_evidence), self._take_findings),
+            _LEADER: (group.follow_leader, self._take_leader),
+            "consensus records": (group.follow_recoveries, self._take_records),
+            "consensus primaries": (group.follow_clusters, self._take_primaries),
+            "consensus registry": (group.follow_registry_items, self._take_registry),
         }
-        """The method of each stream, its request, and what takes a message, with whether it is the first one."""
+        """The follower of each stream, and what takes a message, with whether it is the first one."""
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
@@ -119,7 +122,7 @@ class Feeds:
                 tasks.create_task(self._follow(name))
 
     async def _follow(self, name: str) -> None:
-        watch, request, take = self._streams[name]
+        follow_stream, take = self._streams[name]
 
         async def received(message: Any, first: bool) -> None:
             take(message, first)
@@ -127,15 +130,7 @@ class Feeds:
             if name in _DEFERRED:
                 await self._may_read.wait()
 
-        async def lost(problem: str) -> None:
-            self._note(name, alive=False, problem=problem)
-
-        def messages() -> AsyncGenerator[Any, None]:
-            metadata, silence = (QUIET, QUIET_SILENCE) if name in _QUIET else ((), self._silence)
-            call = watch(request(), metadata=metadata)
-            return follow(call, name, silence, has_calendar_times=name in _WITH_CALENDAR_TIMES)
-
-        await resubscribe(messages, received, lost)
+        await follow_stream(received, lambda problem: self._note(name, alive=False, problem=problem))
 
     def _note(self, name: str, *, alive: bool, problem: str = "") -> None:
         if self._alive.get(name) is alive:

@@ -8,6 +8,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+import pytest
+from primacy.consensus.v1 import journal_pb2, primary_pb2
+
 from lab.eventually import eventually
 from lab.nodes.scripted_node import ScriptedNode, cluster_named
 from services.gateway.console.board import RESET, Board
@@ -79,6 +82,26 @@ async def test_pages_need_nothing_from_elsewhere_and_share_one_reader_of_the_fle
                 lambda: all(page["server/shop-2:3306"]["sources"][0]["lag"] == 7 for page in pages), within=5
             )
             assert node.readers("WatchTopology") == 1
+
+
+@pytest.mark.parametrize(
+    ("stream", "kind", "row"),
+    [
+        ("WatchPrimaries", "primary", lambda name: primary_pb2.WatchPrimariesResponse(changed=[{"cluster_id": name}])),
+        ("WatchRecords", "recovery", lambda name: journal_pb2.WatchRecordsResponse(changed=[{"recovery_id": name}])),
+    ],
+    ids=["primary", "recovery"],
+)
+async def test_row_that_was_removed_between_two_streams_leaves_the_page(stream: str, kind: str, row: Any) -> None:
+    node = ScriptedNode(cluster_named("shop", 2))
+    node.first[stream] = lambda: row("old")
+    page: dict[str, Any] = {}
+    async with node.behind_gateway() as port, _feed(port, page):
+        await eventually(lambda: f"{kind}/old" in page, within=10)
+        node.first[stream] = lambda: row("new")
+        node.end(stream)
+        await eventually(lambda: f"{kind}/new" in page, within=10)
+        assert page[f"{kind}/old"] is None
 
 
 async def test_pages_of_orchestrator_redirect_to_the_console() -> None:

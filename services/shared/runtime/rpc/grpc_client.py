@@ -58,12 +58,16 @@ _LOOK_S: Final = 1.0
 _CONNECTIONS: Final = 16
 """Number of connections of a `WideChannel`."""
 _FIRST_PAUSE_S: Final = 0.05
-_MAX_PAUSE_S: Final = 1.0
+MAX_PAUSE_S: Final = 1.0
 """Pauses before a broken stream is reopened."""
 _NOTABLE_STEP: Final = timedelta(seconds=1)
 """People give times in whole seconds."""
 
 T = TypeVar("T")
+Take = Callable[[T, bool], Awaitable[None] | None]
+"""Receives each message, and whether it is the first of its stream. The next one is read after it has returned."""
+Lose = Callable[[str], Awaitable[None] | None]
+"""Receives the reason whenever a stream breaks or cannot be opened."""
 
 
 class TlsSettings(Protocol):
@@ -363,15 +367,11 @@ async def follow(
 
 async def resubscribe(
     watch: Callable[[], AsyncGenerator[T, None]],
-    take: Callable[[T, bool], Awaitable[None]],
-    lose: Callable[[str], Awaitable[None]],
+    take: Take[T],
+    lose: Lose,
+    max_pause_s: float = MAX_PAUSE_S,
 ) -> NoReturn:
-    """Follow a stream until cancelled; reopen it when it breaks, with increasing pauses.
-
-    Args:
-        take: Receives each message, and whether it is the first of its stream.
-        lose: Receives the reason whenever the stream breaks or cannot be opened.
-    """
+    """Follow a stream until cancelled; reopen it when it breaks, with increasing pauses."""
     pause_s = _FIRST_PAUSE_S
     while True:
         first = True
@@ -379,13 +379,15 @@ async def resubscribe(
         try:
             async with aclosing(watch()) as messages:
                 async for message in messages:
-                    await take(message, first)
+                    if (taking := take(message, first)) is not None:
+                        await taking
                     first = False
                     pause_s = _FIRST_PAUSE_S
         except _ClockStepped:
             continue
         except DependencyUnavailable as error:
             problem = str(error)
-        await lose(problem)
+        if (losing := lose(problem)) is not None:
+            await losing
         await asyncio.sleep(pause_s)
-        pause_s = min(2 * pause_s, _MAX_PAUSE_S)
+        pause_s = min(2 * pause_s, max_pause_s)

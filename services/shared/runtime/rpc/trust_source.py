@@ -112,12 +112,12 @@ class TrustFollower(TrustSource):
             finally:
                 self.current = False
 
-    async def _take(self, message: state_pb2.WatchTrustResponse, _first: bool) -> None:
+    def _take(self, message: state_pb2.WatchTrustResponse, _first: bool) -> None:
         if message.HasField("state"):
             self.update(message.state)
         self._note(current=message.current, problem="consensus has no contact with a leader")
 
-    async def _lose(self, problem: str) -> None:
+    def _lose(self, problem: str) -> None:
         self._note(current=False, problem=problem)
 
     def _note(self, *, current: bool, problem: str) -> None:
