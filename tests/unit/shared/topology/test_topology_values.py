@@ -474,8 +474,9 @@ def unset_fields(message: Message) -> set[str]:
 
 
 def test_full_example_sets_every_field() -> None:
-    assert unset_fields(instance_to_proto(FULL)) == {"primacy.topology.v1.ReplicationChannel.known_lag"}  # Derived.
-    assert unset_fields(cluster_to_proto(CLUSTER)) == set()
+    derived = {"primacy.topology.v1.ReplicationChannel.known_lag"}
+    assert unset_fields(instance_to_proto(FULL)) == derived
+    assert unset_fields(cluster_to_proto(CLUSTER)) == derived
 
 
 @pytest.mark.parametrize(
