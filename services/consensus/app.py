@@ -10,13 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from services.consensus.core.errors import (
-    CommandTooLarge,
-    MemberDoesNotLead,
-    OutcomeUnknown,
-    Overloaded,
-    RecoveryUnknown,
-)
+from services.consensus.core.errors import CommandTooLarge, MemberDoesNotLead, OutcomeUnknown, Overloaded
 from services.consensus.core.raft.model import NO_MEMBER, RaftMember, RaftRole
 from services.consensus.core.raft.status import LocalConditions, Unreached
 from services.consensus.core.state.commands import Command, require_readable
@@ -27,7 +21,7 @@ from services.consensus.member_loop import MemberLoop
 from services.consensus.member_view import ChangeSignal
 from services.consensus.pending import MemberChangeRefused, NotLeading, Outcome
 from services.shared.group_version import MAX_GROUP_VERSION
-from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, DomainError, NoLeader
+from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, DomainError, NoLeader, RecoveryUnknown
 
 T = TypeVar("T")
 

@@ -53,7 +53,6 @@ ERRORS: Final[ErrorTable] = {
     errors.LeaseHeld: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "LEASE_HELD"),
     errors.RecoveryOpen: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "RECOVERY_OPEN"),
     errors.AntiFlapping: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "ANTI_FLAPPING"),
-    errors.RecoveryUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "RECOVERY_UNKNOWN"),
     errors.RecoveryClosed: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "RECOVERY_CLOSED"),
     errors.StepEnded: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "STEP_ENDED"),
     errors.TooManyStops: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOO_MANY_STOPS"),

@@ -78,16 +78,6 @@ class AntiFlapping(Temporary):
 
 
 @dataclass
-class RecoveryUnknown(DomainError):
-    """There is no recovery with this id."""
-
-    recovery_id: str
-
-    def __str__(self) -> str:
-        return f"there is no recovery {self.recovery_id}; `primacy history` lists them"
-
-
-@dataclass
 class RecoveryClosed(DomainError):
     """The recovery has ended and takes no more steps."""
 

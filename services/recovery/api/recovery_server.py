@@ -77,7 +77,6 @@ ERRORS: Final[ErrorTable] = {
     ExportFailed: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "EXPORT_FAILED"),
     ExportUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "EXPORT_UNKNOWN"),
     errors.RouterUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "ROUTER_UNKNOWN"),
-    errors.RecoveryUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "RECOVERY_UNKNOWN"),
     errors.NoActionableFinding: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_ACTIONABLE_FINDING"),
     errors.NoPromotionCandidate: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_PROMOTION_CANDIDATE", _refusals),
     errors.PlanRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "PLAN_REFUSED", _refusals),

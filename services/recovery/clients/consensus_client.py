@@ -20,11 +20,7 @@ from primacy.consensus.v1 import (
     state_pb2_grpc,
 )
 
-from services.recovery.core.model.errors import (
-    AntiFlapping,
-    RecoveryOpen,
-    RecoveryUnknown,
-)
+from services.recovery.core.model.errors import AntiFlapping, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.model.step import Step
@@ -52,6 +48,7 @@ from services.shared.runtime.errors import (
     EpochChanged,
     InvalidField,
     RecordChanged,
+    RecoveryUnknown,
     StaleFencingToken,
 )
 from services.shared.runtime.rpc.progress import QUIET

@@ -48,7 +48,6 @@ from services.recovery.core.model.errors import (
     NoPromotionCandidate,
     PlanRefused,
     RecoveryOpen,
-    RecoveryUnknown,
     TooLateToCancel,
 )
 from services.recovery.core.model.finding import Finding, GateState
@@ -78,7 +77,13 @@ from services.shared.mysql.privileges import Task
 from services.shared.registry.items import Scope, author
 from services.shared.registry.policy import Durability
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
+from services.shared.runtime.errors import (
+    ClusterUnknown,
+    DependencyUnavailable,
+    EpochChanged,
+    InstanceUnknown,
+    RecoveryUnknown,
+)
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, TopologySnapshot

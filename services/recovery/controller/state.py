@@ -25,7 +25,6 @@ from services.recovery.controller.stored_times import (
 from services.recovery.core.model.binary_logs import LogUsage
 from services.recovery.core.model.cluster.errant import ErrantContent
 from services.recovery.core.model.cluster.starts import Start
-from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.servers.option_files import OptionFile
@@ -39,7 +38,7 @@ from services.recovery.core.rules.decision.attempts import MATCH_ALL, RecoveryFi
 from services.shared.group.record import Pause
 from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now
-from services.shared.runtime.errors import ClusterUnknown, InvalidField
+from services.shared.runtime.errors import ClusterUnknown, InvalidField, RecoveryUnknown
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
 from services.shared.topology.key import InstanceKey

@@ -83,6 +83,16 @@ class ClusterUnknown(DomainError):
 
 
 @dataclass
+class RecoveryUnknown(DomainError):
+    """There is no recovery with this id."""
+
+    recovery_id: str
+
+    def __str__(self) -> str:
+        return f"there is no recovery {self.recovery_id}; `primacy history` lists them"
+
+
+@dataclass
 class NotLeader(DomainError):
     """This node does not lead the group, so it must not act; `endpoint` is that of the leader, empty = not known."""
 

@@ -22,11 +22,11 @@ from services.recovery.clients.lease_holder import LeaseHolder
 from services.recovery.controller.audit import StopNotes
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
-from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import InterruptedStep, RecoverySelection
 from services.recovery.core.model.step import RecoveryState
 from services.shared.runtime.clock import boot_id, boottime_ns
+from services.shared.runtime.errors import RecoveryUnknown
 from tests.support.recovery.executor import FakeExecutor
 from tests.support.recovery.fakes import recovery_node
 from tests.support.recovery.node import FINDING, dead_primary

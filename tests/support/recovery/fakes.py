@@ -17,7 +17,7 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.rewinds import Rewinds
 from services.recovery.controller.state import NodeState
-from services.recovery.core.model.errors import RecoveryForbidden, RecoveryOpen, RecoveryUnknown
+from services.recovery.core.model.errors import RecoveryForbidden, RecoveryOpen
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
@@ -33,7 +33,7 @@ from services.recovery.ports import (
 )
 from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy
 from services.shared.runtime.clock import boottime_ns
-from services.shared.runtime.errors import RecordChanged, StaleFencingToken
+from services.shared.runtime.errors import RecordChanged, RecoveryUnknown, StaleFencingToken
 from services.shared.topology.channel import Upstream
 from tests.support.recovery import cluster_records
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS

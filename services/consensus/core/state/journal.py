@@ -26,7 +26,6 @@ from services.consensus.core.errors import (
     HoldOpen,
     RecoveryClosed,
     RecoveryOpen,
-    RecoveryUnknown,
     RequestIdReused,
     StepEnded,
     TooManyStops,
@@ -61,7 +60,7 @@ from services.consensus.core.state.rows import (
     delete,
     put,
 )
-from services.shared.runtime.errors import DomainError, InvalidField, StaleFencingToken
+from services.shared.runtime.errors import DomainError, InvalidField, RecoveryUnknown, StaleFencingToken
 
 MAX_CLOSED: Final = 1_000
 """Maximum number of closed records; registering a recovery deletes the oldest.

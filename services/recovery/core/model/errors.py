@@ -12,16 +12,6 @@ from services.shared.runtime.errors import DomainError
 
 
 @dataclass
-class RecoveryUnknown(DomainError):
-    """No record has this id."""
-
-    recovery_id: str
-
-    def __str__(self) -> str:
-        return f"recovery {self.recovery_id} is not known"
-
-
-@dataclass
 class NoActionableFinding(DomainError):
     """Analysis has no finding with a possible recovery for this instance, or the instance is no longer the primary."""
 

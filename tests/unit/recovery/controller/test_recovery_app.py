@@ -8,13 +8,7 @@ from typing import Any, Final
 import pytest
 
 from lab.eventually import eventually
-from services.recovery.core.model.errors import (
-    NoActionableFinding,
-    NoPromotionCandidate,
-    ObserveOnly,
-    RecoveryOpen,
-    RecoveryUnknown,
-)
+from services.recovery.core.model.errors import NoActionableFinding, NoPromotionCandidate, ObserveOnly, RecoveryOpen
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader
 from services.recovery.core.model.plan import CandidateVerdict
 from services.recovery.core.model.recovery import RecoveryOptions
@@ -23,7 +17,7 @@ from services.recovery.core.rules.decision.attempts import RecoveryFilter
 from services.shared.advice.advice import by_hand
 from services.shared.registry.policy import Mode, Policy
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, NoLeader, NotLeader
+from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, NoLeader, NotLeader, RecoveryUnknown
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey

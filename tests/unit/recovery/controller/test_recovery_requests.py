@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from lab.eventually import eventually
-from services.recovery.core.model.errors import PlanRefused, RecoveryOpen, RecoveryUnknown, TooLateToCancel
+from services.recovery.core.model.errors import PlanRefused, RecoveryOpen, TooLateToCancel
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Precondition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, NotLeader
+from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, NotLeader, RecoveryUnknown
 from services.shared.topology.channel import ThreadState
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, dead_primary, running

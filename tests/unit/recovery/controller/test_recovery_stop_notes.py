@@ -12,10 +12,10 @@ import pytest_asyncio
 
 from lab.eventually import eventually
 from services.recovery.controller.audit import MAX_KEPT, StopNotes
-from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.recovery import InterruptedStep
 from services.recovery.messages.convert import stop_to_proto
 from services.recovery.ports import JournalRefused, JournalUnavailable
+from services.shared.runtime.errors import RecoveryUnknown
 
 STOP = InterruptedStep(
     "r1", 7, 3, "fence", "db1:3306", "SET GLOBAL read_only = ON", "the lease was lost", datetime.now(UTC)

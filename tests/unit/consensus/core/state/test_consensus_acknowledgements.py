@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from services.consensus.core.errors import AntiFlapping, RecoveryUnknown
+from services.consensus.core.errors import AntiFlapping
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     CloseRecovery,
@@ -16,6 +16,7 @@ from services.consensus.core.state.commands import (
 from services.consensus.core.state.journal import MAX_CLOSED
 from services.consensus.core.state.recovery_record import Acknowledgement, RecoveryRecord
 from services.consensus.core.state.rows import ACKNOWLEDGEMENTS
+from services.shared.runtime.errors import RecoveryUnknown
 from tests.support.machine_script import GRANT, Script
 
 HOUR_MS = 3_600_000

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from services.consensus.core.errors import RecoveryUnknown, TooManyStops
+from services.consensus.core.errors import TooManyStops
 from services.consensus.core.state.commands import AdoptRecovery, CloseRecovery, GrantLease, NoteStop, RegisterRecovery
 from services.consensus.core.state.journal import MAX_CLOSED, MAX_STOPS
 from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.core.state.recovery_record import RecoveryRecord, StopRecord
 from services.consensus.core.state.rows import STOPS
-from services.shared.runtime.errors import InvalidField
+from services.shared.runtime.errors import InvalidField, RecoveryUnknown
 from tests.support.machine_script import GRANT, Script
 
 
