@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.recovery.execute.applier import as_if_applied, has_reached
+from services.recovery.execute.applier import as_if_applied
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -17,5 +17,5 @@ def test_applier_that_may_have_applied_everything_is_not_there_before_everything
 
     at_best = as_if_applied(replica, channel)
 
-    assert has_reached(at_best, PRIMARY, arrived)
-    assert not has_reached(at_best, PRIMARY, last)
+    assert at_best.has_applied(PRIMARY, arrived)
+    assert not at_best.has_applied(PRIMARY, last)
