@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 from datetime import datetime
 
 from primacy.consensus.v1.cluster_pb2 import ClusterMember
-from primacy.recovery.v1 import cluster_pb2, health_pb2, recovery_pb2
+from primacy.recovery.v1 import cluster_pb2, health_pb2
 from primacy.topology.v1 import topology_pb2
 from primacy.topology.v1.topology_pb2 import Upstream
 
@@ -26,6 +26,7 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
+from services.shared.narration.recoveries import format_outage, name_procedure
 from services.shared.topology.convert import drift_from_proto
 from services.shared.topology.drift import drift_text
 
@@ -120,9 +121,8 @@ def last_promotion_lines(cluster: health_pb2.ClusterHealth, now: datetime) -> li
     if not cluster.HasField("last_promotion"):
         return []
     promotion = cluster.last_promotion
-    is_planned = promotion.kind == recovery_pb2.RECOVERY_KIND_SWITCHOVER
-    kind = ", a switchover" if is_planned else ", a failover" if promotion.kind else ""
-    outage = f"; no writes for {duration_text(promotion.outage)}" if promotion.HasField("outage") else ""
+    kind = f", a {name_procedure(promotion.kind)}" if promotion.kind else ""
+    outage = f"; no writes for {format_outage(promotion.outage.ToTimedelta())}" if promotion.HasField("outage") else ""
     return [line(f"last promotion: {age_text(promotion.publish_time, now)} ago{kind}{outage}")]
 
 

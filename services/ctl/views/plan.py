@@ -36,6 +36,8 @@ from services.ctl.text import (
 from services.ctl.views.findings import finding_name
 from services.shared.mysql.option_file import SECTION
 from services.shared.mysql.settable import SETTABLE
+from services.shared.narration.loss import name_loss
+from services.shared.narration.recoveries import summarize_change
 from services.shared.topology.convert import key_from_proto
 
 T = TypeVar("T")
@@ -63,10 +65,9 @@ _MOVES: Final = (recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, recovery_pb2.RECO
 """Recoveries without a promotion: replicas are moved to another source."""
 _JOINS: Final = (recovery_pb2.RECOVERY_KIND_REJOIN, recovery_pb2.RECOVERY_KIND_REBUILD)
 _MAX_NAMES: Final = 2
-_LOSSES: Final[Mapping[int, tuple[str, Style]]] = {
-    recovery_pb2.Loss.STATE_PROVEN_NONE: ("none, proven", Style.GOOD),
-    recovery_pb2.Loss.STATE_BOUNDED: ("bounded", Style.WARN),
-    recovery_pb2.Loss.STATE_UNKNOWN: ("unknown", Style.BAD),
+_LOSSES: Final[Mapping[int, Style]] = {
+    recovery_pb2.Loss.STATE_PROVEN_NONE: Style.GOOD,
+    recovery_pb2.Loss.STATE_UNKNOWN: Style.BAD,
 }
 _PRICES: Final = {name: settable.price for name, settable in SETTABLE.items()} | {
     "binlog_format": "the binary log has each changed row, and replicas are slow on tables without a key",
@@ -282,7 +283,7 @@ def brief_loss_line(loss: recovery_pb2.Loss, successor: str, verb: str = "has") 
         return loss_line(loss)
     if loss.provisional:
         reason = "the old primary may still run, and is checked when it responds"
-        return line(strong("loss"), " ", _name_loss(loss), f": {reason}.")
+        return line(strong("loss"), " ", loss_word(loss), f": {reason}.")
     return line(good("No data loss"), f": {endpoint_text(successor)} {verb} every acknowledged transaction.")
 
 
@@ -290,20 +291,11 @@ def loss_line(loss: recovery_pb2.Loss) -> Line:
     """Return the possible loss, with the evidence."""
     lost = f" {loss.gtid_set}" if loss.gtid_set else ""
     proof = f": {loss.proof}" if loss.proof else ""
-    return line(strong("loss"), " ", _name_loss(loss), lost, proof)
+    return line(strong("loss"), " ", loss_word(loss), lost, proof)
 
 
-def loss_cell(recovery: recovery_pb2.Recovery) -> Line:
-    """Return the possible loss as a few words; empty for a recovery that promoted no server."""
-    if not recovery.epoch or not recovery.HasField("loss"):
-        return line("")
-    return line("loss ", _name_loss(recovery.loss))
-
-
-def _name_loss(loss: recovery_pb2.Loss) -> Span:
-    if loss.provisional:
-        return Span("none so far", Style.GOOD)
-    return Span(*_LOSSES.get(loss.state, ("not stated", Style.WARN)))
+def loss_word(loss: recovery_pb2.Loss) -> Span:
+    return Span(name_loss(loss), _LOSSES.get(loss.state, Style.WARN))
 
 
 def lost_replicas_lines(replicas: Sequence[str]) -> list[Line]:
@@ -318,28 +310,6 @@ def phases_line(recovery: recovery_pb2.Recovery) -> list[Line]:
     """Return the duration of each phase; nothing if it was not measured."""
     timed = [f"{phase.phase} {duration_text(phase.elapsed)}" for phase in recovery.phases]
     return [line(strong("time"), " ", dim(", ".join(timed)))] if timed else []
-
-
-def recovery_state(recovery: recovery_pb2.Recovery) -> Span:
-    styles = {
-        recovery_pb2.Recovery.STATE_RUNNING: Style.WARN,
-        recovery_pb2.Recovery.STATE_SUCCEEDED: Style.GOOD,
-        recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES: Style.WARN,
-        recovery_pb2.Recovery.STATE_OTHER_PROMOTED: Style.WARN,
-        recovery_pb2.Recovery.STATE_FAILED: Style.BAD,
-        recovery_pb2.Recovery.STATE_CANCELLED: Style.WARN,
-    }
-    word = enum_word(recovery_pb2.Recovery.State, recovery.state)
-    if recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES:
-        word = f"partly-succeeded ({_what_is_missing(recovery)})"
-    return Span(word, styles.get(recovery.state, Style.PLAIN))
-
-
-def _what_is_missing(recovery: recovery_pb2.Recovery) -> str:
-    """Return what a partial success lacks. It is never data: the loss is stated separately."""
-    if count := len(recovery.lost_replicas):
-        return f"{count} {'replica' if count == 1 else 'replicas'} left behind"
-    return "writes not confirmed" if recovery.outage_open else "a step failed"
 
 
 _WORDS: Final[dict[int, tuple[Callable[[str], Span], str]]] = {
@@ -534,7 +504,7 @@ _CHANGE_STATES: Final[Mapping[int, tuple[str, Style]]] = {
 def change_lines(change: recovery_pb2.TopologyChange, result: str = "") -> list[Line]:
     """Return a change: the request, the steps by server, their results, and the sentence `result` if it succeeded."""
     return [
-        line(strong(asked(change)), ": ", _state(change)),
+        line(strong(summarize_change(change)), ": ", _state(change)),
         *([line(bad(change.error))] if change.error else []),
         *section("steps", _step_lines(change)),
         *section("not changed", _left_out_lines(change)),
@@ -551,7 +521,7 @@ def change_plan_lines(
     if full:
         return [*change_lines(change), *how_to_run]
     return one_screen(
-        [line(strong(asked(change)), ": ", _state(change))],
+        [line(strong(summarize_change(change)), ": ", _state(change))],
         {"steps": steps_by_purpose(change.steps), "not changed": _left_out_lines(change)},
         [*_note_lines(change), *how_to_run, *full_plan_hint(change.steps)],
     )
@@ -567,14 +537,6 @@ def _left_out_line(omitted: change_pb2.LeftOut) -> Line:
 
 def _note_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
     return [line(warn("note "), note) for note in change.notes]
-
-
-def asked(change: recovery_pb2.TopologyChange) -> str:
-    """Return a short description of the request."""
-    word = enum_word(change_pb2.ChangeKind, change.kind)
-    moved = bool(change.source) and change.source != change.instance
-    below = f" below {endpoint_text(change.source)}" if moved else ""
-    return f"{word} {endpoint_text(change.instance)}{below}"
 
 
 def _state(change: recovery_pb2.TopologyChange) -> Line:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
 
@@ -11,10 +11,12 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from services.ctl.arguments import names_instance
 from services.ctl.text import (
     Line,
+    Span,
     bad,
     dim,
     duration_text,
     endpoint_text,
+    enum_word,
     good,
     line,
     one_screen,
@@ -28,20 +30,19 @@ from services.ctl.text import (
     wrapped,
 )
 from services.ctl.views.plan import (
-    asked,
     brief_loss_line,
     candidate_lines,
     data_lines,
-    loss_cell,
     loss_line,
+    loss_word,
     lost_replicas_lines,
     phases_line,
-    recovery_state,
     remaining_lines,
     steps_by_server,
     steps_lines,
     unfinished_lines,
 )
+from services.shared.narration.recoveries import narrate
 from services.shared.topology.findings import code_for
 
 _AUTOMATIC: Final = "automatic"
@@ -71,10 +72,10 @@ def recovery_cells(recovery: pb.Recovery) -> tuple[Line, ...]:
     """Return the cells of a recovery's line: start, state, what it did, duration, possible loss, cluster, id."""
     return (
         line(time_text(recovery.start_time) if recovery.HasField("start_time") else "-"),
-        line(recovery_state(recovery)),
-        line(_what(recovery)),
+        line(_state(recovery)),
+        line(narrate(recovery).summary),
         line(_took(recovery)),
-        loss_cell(recovery),
+        line("loss ", loss_word(recovery.loss)) if _states_loss(recovery) else line(""),
         line(_cluster(recovery)),
         line(dim(recovery.recovery_id)),
     )
@@ -91,7 +92,7 @@ def summary_lines(recovery: pb.Recovery) -> list[Line]:
     took = f"took {_took(recovery)}" if recovery.HasField("end_time") else ""
     facts = (f"cluster {_cluster(recovery)}", _start(recovery), _started_by(recovery), took)
     head = [
-        line(strong(_what(recovery)), ": ", recovery_state(recovery)),
+        line(strong(narrate(recovery).summary), ": ", _state(recovery)),
         line("  ", dim(", ".join(filter(None, facts)))),
         *([line(strong("error"), " ", bad(recovery.error))] if recovery.error else []),
         *_consequences(recovery),
@@ -113,7 +114,7 @@ def summary_lines(recovery: pb.Recovery) -> list[Line]:
 def recovery_lines(recovery: pb.Recovery, trace_url: str = "") -> list[Line]:
     """Return a recovery in full; `trace_url` is the URL of a trace with `{trace_id}`, empty = only its id is shown."""
     return [
-        line("recovery ", strong(recovery.recovery_id), " ", recovery_state(recovery), ": ", strong(_what(recovery))),
+        line("recovery ", strong(recovery.recovery_id), " ", _state(recovery), ": ", strong(narrate(recovery).summary)),
         *_facts(recovery),
         *_trigger_lines(recovery),
         *section("policy", [line(sentence) for sentence in recovery.policy]),
@@ -154,53 +155,28 @@ def result_lines(recovery: pb.Recovery) -> list[Line]:
 def _consequences(recovery: pb.Recovery) -> list[Line]:
     return [
         *_unfenced(recovery),
-        *([brief_loss_line(recovery.loss, recovery.successor)] if recovery.epoch and recovery.HasField("loss") else []),
+        *([brief_loss_line(recovery.loss, recovery.successor)] if _states_loss(recovery) else []),
         *lost_replicas_lines(recovery.lost_replicas),
         *_write_block_line(recovery),
     ]
 
 
-_PROMOTED: Final = "{successor} is now the primary, in place of {failed}"
-_BELOW: Final = "the replicas of {failed} now replicate from {successor}"
-_RESULTS: Final[Mapping[int, tuple[str, str]]] = {
-    pb.RECOVERY_KIND_DEAD_PRIMARY: ("failover", _PROMOTED),
-    pb.RECOVERY_KIND_DEAD_CO_PRIMARY: ("failover", _PROMOTED),
-    pb.RECOVERY_KIND_FORCED_FAILOVER: ("failover", _PROMOTED),
-    pb.RECOVERY_KIND_FORCED_TAKEOVER: ("failover", _PROMOTED),
-    pb.RECOVERY_KIND_SWITCHOVER: ("switchover", _PROMOTED),
-    pb.RECOVERY_KIND_REJOIN: ("rejoin", "{failed} now replicates from {successor}"),
-    pb.RECOVERY_KIND_REBUILD: ("rebuild", "{failed} has a new copy of the data, and replicates from {successor}"),
-    pb.RECOVERY_KIND_DEAD_INTERMEDIATE: ("recovery", _BELOW),
-    pb.RECOVERY_KIND_DEAD_GROUP_MEMBER: ("recovery", _BELOW),
-    pb.RECOVERY_KIND_READ_ONLY_PRIMARY: ("recovery", "{failed} is writable again"),
-    pb.RECOVERY_KIND_RESTARTED_PRIMARY: ("recovery", "{failed} is writable again"),
-}
-"""Kind -> its name in a sentence, and the state after its success."""
-
-
 def _result_sentence(recovery: pb.Recovery) -> Line:
-    name, template = _RESULTS.get(recovery.kind, ("recovery", ""))
-    failed = endpoint_text(recovery.instance)
-    result = template.format(failed=failed, successor=endpoint_text(recovery.successor)) or _what(recovery)
-    match recovery.state:
-        case pb.Recovery.STATE_SUCCEEDED:
-            return line(good(f"The {name} succeeded"), f": {result}.")
-        case pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES if _has_lost_router(recovery):
-            return line(bad(f"The {name} has ended, but a router has not switched to the new primary"), f": {result}.")
-        case pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES:
-            return line(warn(f"The {name} succeeded, but not on all servers"), f": {result}.")
-        case pb.Recovery.STATE_OTHER_PROMOTED:
-            return line(warn(f"The {name} promoted another replica than the requested one"), f": {result}.")
-        case pb.Recovery.STATE_CANCELLED:
-            return line(warn(f"The {name} of {failed} was cancelled."))
-        case pb.Recovery.STATE_FAILED:
-            return line(bad(f"The {name} of {failed} failed."))
-        case _:
-            return line(warn(f"The {name} of {failed} has not ended."))
+    narrative = narrate(recovery)
+    is_bad = recovery.state == recovery.STATE_FAILED or recovery.outage_open
+    style = bad if is_bad else good if recovery.state == recovery.STATE_SUCCEEDED else warn
+    return line(style(narrative.conclusion), f": {narrative.result}." if narrative.result else ".")
 
 
-def _has_lost_router(recovery: pb.Recovery) -> bool:
-    return any(step.kind == pb.STEP_KIND_ROUTE and step.state == step.STATE_FAILED for step in recovery.steps)
+def _state(recovery: pb.Recovery) -> Span:
+    shortfall = narrate(recovery).shortfall
+    word = f"partly-succeeded ({shortfall})" if shortfall else enum_word(pb.Recovery.State, recovery.state)
+    return {recovery.STATE_SUCCEEDED: good, recovery.STATE_FAILED: bad}.get(recovery.state, warn)(word)
+
+
+def _states_loss(recovery: pb.Recovery) -> bool:
+    """Return whether a list or a summary has the loss: that of each promotion, and any other that needs attention."""
+    return recovery.HasField("loss") and (recovery.epoch > 0 or narrate(recovery).may_have_lost)
 
 
 def _trace(recovery: pb.Recovery, trace_url: str) -> Line:
@@ -271,8 +247,7 @@ def _started_by(recovery: pb.Recovery) -> str:
 
 def _write_block_line(recovery: pb.Recovery) -> list[Line]:
     lines = []
-    if recovery.HasField("outage"):
-        outage = duration_text(recovery.outage)
+    if outage := narrate(recovery).outage:
         lines.append(line(strong("outage"), f" {outage} in which applications could not commit"))
     if recovery.outage_open:
         lines.append(
@@ -291,41 +266,6 @@ def _write_block_line(recovery: pb.Recovery) -> list[Line]:
 def _stop(stop: pb.Stop) -> Line:
     outcome = "all statements had been answered" if stop.outcome_known else f"no answer to: {stop.statement}"
     return line(f"step {stop.step} at {time_text(stop.stop_time)} with fencing token {stop.fencing_token}: {outcome}")
-
-
-def _what(recovery: pb.Recovery) -> str:
-    if recovery.HasField("change"):
-        return asked(recovery.change)
-    failed = endpoint_text(recovery.instance)
-    successor = endpoint_text(recovery.successor) if recovery.successor else "?"
-    template = _SUMMARIES.get(recovery.kind, "{failed} -> {successor}")
-    return template.format(failed=failed, successor=successor)
-
-
-# A summary names the attempt and not its result, because the recovery may have failed.
-_FAILOVER: Final = "failover {failed} -> {successor}"
-_MOVED: Final = "move the replicas of {failed} below {successor}"
-_SUMMARIES: Final = {
-    pb.RECOVERY_KIND_DEAD_PRIMARY: _FAILOVER,
-    pb.RECOVERY_KIND_DEAD_CO_PRIMARY: _FAILOVER,
-    pb.RECOVERY_KIND_FORCED_FAILOVER: _FAILOVER,
-    pb.RECOVERY_KIND_FORCED_TAKEOVER: _FAILOVER,
-    pb.RECOVERY_KIND_SWITCHOVER: "switchover {failed} -> {successor}",
-    pb.RECOVERY_KIND_REWIND: "rewind {failed}, cutting its unacknowledged transactions",
-    pb.RECOVERY_KIND_REJOIN: "rejoin {failed} below {successor}",
-    pb.RECOVERY_KIND_REBUILD: "rebuild {failed} below {successor}",
-    pb.RECOVERY_KIND_FENCE: "fence {failed} (make it read-only)",
-    pb.RECOVERY_KIND_DEAD_INTERMEDIATE: _MOVED,
-    pb.RECOVERY_KIND_DEAD_GROUP_MEMBER: _MOVED,
-    pb.RECOVERY_KIND_RECONNECT: "reconnect the replicas of {failed}",
-    pb.RECOVERY_KIND_UPSTREAM: "update the upstream channels of {failed}",
-    pb.RECOVERY_KIND_STANDBY: "re-point {failed} to a source in its own standby or cluster",
-    pb.RECOVERY_KIND_STOPPED_REPLICA: "start replication on {failed}",
-    pb.RECOVERY_KIND_DEGRADE: "let {failed} commit without a replica",
-    pb.RECOVERY_KIND_RECONCILE: "configure semi-sync on {failed} and its replicas",
-    pb.RECOVERY_KIND_READ_ONLY_PRIMARY: "make {failed} writable",
-    pb.RECOVERY_KIND_RESTARTED_PRIMARY: "make {failed} writable after its restart",
-}
 
 
 def _took(recovery: pb.Recovery) -> str:

@@ -18,6 +18,7 @@ from primacy.consensus.v1 import consensus_pb2, journal_pb2, primary_pb2, regist
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
+from services.shared.narration.recoveries import narrate
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.instance import PromotionRule
@@ -144,23 +145,26 @@ def blocker_row(blocked: recovery_pb2.BlockedFinding) -> Row:
 
 def recovery_row(record: journal_pb2.RecoveryRecord) -> Row:
     recovery = recovery_pb2.Recovery.FromString(record.data)
-    change = recovery.change
-    loss = _word(recovery_pb2.Loss.State, recovery.loss.state, "STATE_") if recovery.HasField("loss") else None
+    recovery.instance = record.failed_instance or recovery.instance
+    change, narrative = recovery.change, narrate(recovery)
     return _compact(
         cluster=record.cluster_id,
         alias=recovery.cluster_alias,
         kind=_word(recovery_pb2.RecoveryKind, recovery.kind, "RECOVERY_KIND_"),
         state="running" if record.open else _word(recovery_pb2.Recovery.State, recovery.state, "STATE_"),
-        failed=record.failed_instance or recovery.instance,
+        failed=recovery.instance,
         successor=recovery.successor or None,
         change=_word(change_pb2.ChangeKind, change.kind, "CHANGE_KIND_") if recovery.HasField("change") else None,
-        source=change.source or None,
+        procedure=narrative.procedure,
+        summary=narrative.summary,
+        promoted=narrative.promoted or None,
         by=recovery.started_by,
         error=recovery.error,
-        loss=loss,
+        mayHaveLost=narrative.may_have_lost or narrative.found_loss or None,
         start=_milliseconds(record.register_time) or _milliseconds(recovery.start_time),
         end=_milliseconds(record.close_time) or _milliseconds(recovery.end_time),
         outage=recovery.outage.ToMilliseconds() if recovery.HasField("outage") else None,
+        outageText=narrative.outage,
         outageOpen=recovery.outage_open or None,
     )
 

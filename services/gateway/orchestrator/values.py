@@ -12,6 +12,7 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
+from services.shared.narration.recoveries import SUCCEEDED
 from services.shared.runtime.clock import wall_now
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.convert import instance_from_proto, key_from_proto
@@ -309,15 +310,6 @@ def analysis(finding: analysis_pb2.Finding, fleet: Inventory, *, automated: bool
     }
 
 
-_SUCCEEDED: Final = frozenset(
-    {
-        recovery_pb2.Recovery.STATE_SUCCEEDED,
-        recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES,
-        recovery_pb2.Recovery.STATE_OTHER_PROMOTED,
-    }
-)
-
-
 def recovery_number(recovery_id: str) -> int:
     """Return the number by which orchestrator's clients know a recovery; 48 bits, so that JavaScript can read it."""
     return int.from_bytes(sha256(recovery_id.encode()).digest()[:6])
@@ -336,7 +328,7 @@ def recovery(record: recovery_pb2.Recovery) -> Values:
         },
         "SuccessorKey": key(record.successor) if record.successor else None,
         "IsActive": record.state == recovery_pb2.Recovery.STATE_RUNNING,
-        "IsSuccessful": record.state in _SUCCEEDED,
+        "IsSuccessful": record.state in SUCCEEDED,
         "LostReplicas": [key(replica) for replica in record.lost_replicas],
         "AllErrors": [record.error] if record.error else [],
         "RecoveryStartTimestamp": time_text(record.start_time),

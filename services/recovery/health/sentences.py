@@ -94,24 +94,9 @@ class Sentence(enum.Enum):
         return self.value.format(**values)
 
 
-class LossPhrase(enum.Enum):
-    """The data loss of a promotion, as the end of a sentence."""
-
-    NOTHING = "nothing lost"
-    NOTHING_SO_FAR = "nothing lost so far"
-    NONE_FOUND = "no loss found"
-    POSSIBLE = "the last writes may be lost"
-    ONE = "up to 1 transaction lost"
-    BOUNDED = "up to {count} transactions lost"
-    SOME = "some transactions lost that clients may have seen committed"
-    LATER_WRITES = "but {former} has writes that the primary lacks"
-
-
-def format_span(span: timedelta, *, with_tenths: bool = False) -> str:
-    """Return a duration in its largest unit, never as zero. `with_tenths` adds a decimal below 10 s."""
+def format_span(span: timedelta) -> str:
+    """Return a duration in its largest unit, never as zero."""
     seconds = span.total_seconds()
-    if seconds < 10 and with_tenths:
-        return f"{max(seconds, 0.1):.1f} s"
     if seconds < 120:
         return f"{max(seconds, 1):.0f} s"
     return f"{seconds // 60:.0f} min" if seconds < 7200 else f"{seconds // 3600:.0f} h"

@@ -43,7 +43,7 @@ from services.recovery.core.rules.decision.healing import (
 from services.recovery.health.apply_time import MIN_NOTABLE_WAIT
 from services.recovery.health.protection import NOT_PROTECTED
 from services.recovery.health.readiness import RECOVERY_BLOCKED
-from services.recovery.health.sentences import LossPhrase, Sentence, format_age, format_names, format_span
+from services.recovery.health.sentences import Sentence, format_age, format_names, format_span
 from services.recovery.health.starts import STARTS_WRITABLE
 from services.recovery.health.verdict import (
     PENDING_FOR,
@@ -51,6 +51,7 @@ from services.recovery.health.verdict import (
     is_accepted_without_failover,
     list_causes,
 )
+from services.recovery.messages.convert import kind_to_proto, loss_to_proto
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -64,6 +65,8 @@ from services.shared.advice.advice import (
 )
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.advice.login import ROUTER_UNCHECKED, missing_tls_remedy
+from services.shared.narration.loss import LossPhrase, phrase_loss
+from services.shared.narration.recoveries import format_outage, name_procedure
 from services.shared.registry.items import moment
 from services.shared.registry.policy import Mode, Policy
 from services.shared.topology.findings import FindingKind
@@ -94,17 +97,6 @@ _PERMANENT: Final = (
 """Findings that a restart or a switchover cannot cause. The same holds for all causes of `Consistent`."""
 _LACK_OF_REPLICAS: Final = ("failover-refused", "commits-would-wait", FindingKind.DURABILITY_REDUCED.code)
 _DAMAGE: Final = (FindingKind.DATA_DRIFT.code, FindingKind.ERRANT_TRANSACTIONS.code)
-_PROCEDURES: Final = {
-    RecoveryKind.SWITCHOVER: "switchover",
-    RecoveryKind.REJOIN: "rejoin",
-    RecoveryKind.REBUILD: "rebuild",
-    RecoveryKind.REWIND: "rewind",
-    RecoveryKind.FENCE: "fencing",
-    RecoveryKind.RECONNECT: "connection test",
-    RecoveryKind.RESTARTED_PRIMARY: "switch to read-write",
-    RecoveryKind.READ_ONLY_PRIMARY: "switch to read-write",
-    RecoveryKind.TOPOLOGY_CHANGE: "topology change",
-}
 _RUNNING_SENTENCES: Final = {
     RecoveryKind.FENCE: Sentence.FENCING,
     RecoveryKind.RESTARTED_PRIMARY: Sentence.REOPENING,
@@ -646,10 +638,7 @@ def _describe_running_recovery(facts: ClusterFacts) -> Iterator[_Problem]:
 
 
 def _name_procedure(recovery: Recovery) -> str:
-    kind = recovery.kind
-    if kind.begins_with_freeze:
-        return "failover"
-    return "reconfiguration" if kind.reconciles else _PROCEDURES.get(kind, "recovery")
+    return name_procedure(kind_to_proto(recovery.kind))
 
 
 def _describe_accepted_cause(cause: Condition, facts: ClusterFacts) -> _Problem:
@@ -832,7 +821,7 @@ def _add_earlier(story: pb.Story, causes: Sequence[Condition], facts: ClusterFac
         return
     phrase, former = _phrase_loss(promotion, causes, facts), facts.format_name(promotion.failed)
     story.nothing_lost = phrase in (LossPhrase.NOTHING, LossPhrase.NOTHING_SO_FAR)
-    loss = phrase.value.format(former=former, count=_get_loss(promotion, facts).transaction_count)
+    loss = phrase.value.format(former=former)
     if phrase is LossPhrase.POSSIBLE and promotion.kind is RecoveryKind.SWITCHOVER:  # It normally loses nothing.
         loss = Sentence.UNEXPECTED_LOSS(loss=loss, recovery=promotion.recovery_id)
     elif phrase is LossPhrase.SOME:
@@ -844,7 +833,7 @@ def _add_earlier(story: pb.Story, causes: Sequence[Condition], facts: ClusterFac
         when=format_age(age),
         former=former,
         successor=facts.format_name(promotion.successor),
-        span=format_span(promotion.outage or timedelta(), with_tenths=True),
+        span=format_outage(promotion.outage or timedelta()),
         loss=loss,
     )
 
@@ -863,12 +852,8 @@ def _phrase_loss(promotion: Recovery, causes: Sequence[Condition], facts: Cluste
     has_own_writes = any(server.errant_gtid_set for server in servers if server.key == promotion.failed)
     # Until its fence has classified them, a returned primary's unacknowledged commits look lost, and are pending.
     is_reported = any((cause.reason, cause.instance) == lost and not cause.pending for cause in causes)
-    if not loss.gtid_set and (has_own_writes or is_reported):
-        return LossPhrase.LATER_WRITES
-    if loss.state is LossState.PROVEN_NONE:
-        return LossPhrase.NOTHING_SO_FAR if loss.provisional else LossPhrase.NOTHING
-    if has_lost_nothing(promotion, facts.history):
-        return LossPhrase.NONE_FOUND
-    if loss.state is LossState.BOUNDED and loss.transaction_count:
-        return LossPhrase.ONE if loss.transaction_count == 1 else LossPhrase.BOUNDED
-    return LossPhrase.SOME if loss.gtid_set else LossPhrase.POSSIBLE
+    return phrase_loss(
+        loss_to_proto(loss),
+        has_own_writes=has_own_writes or is_reported,
+        has_lost_nothing=has_lost_nothing(promotion, facts.history),
+    )

@@ -18,7 +18,6 @@ from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.hooks import HookCall, HookOutcome
-from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery, derive_trace_ids
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.model.steps.command import Command, StepResult
@@ -26,6 +25,7 @@ from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.integrations.notifications.messages import of_recovery
 from services.recovery.integrations.notifications.notifier import Notifier
 from services.recovery.integrations.traces.spans import detection_of, trace_of
+from services.recovery.messages.convert import narrative_of
 from services.recovery.ports import CallHook, SideEffectHandler
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.telemetry.providers import add_gauge, conventional
@@ -132,8 +132,9 @@ class Reporter:
         for phase in recovery.phases:
             self._phases.record(phase.elapsed.total_seconds(), {"kind": kind, "phase": phase.phase})
         if recovery.loss is not None and recovery.kind.begins_with_freeze:
-            self._lost.add(recovery.loss.transaction_count or 0)
-            self._unknown.add(int(recovery.loss.state is LossState.UNKNOWN))
+            narrative = narrative_of(recovery)
+            self._lost.add(narrative.max_lost_transactions)
+            self._unknown.add(int(not narrative.HasField("max_lost_transactions")))
 
 
 PREFIX: Final = "primacy_recovery_"

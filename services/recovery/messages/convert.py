@@ -66,6 +66,7 @@ from services.shared.mapping import (
 )
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.gtid import MAX_TEXT, abbreviated
+from services.shared.narration.recoveries import format_outage, narrate
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import policy_to_proto
 from services.shared.topology.channel import Upstream
@@ -78,7 +79,7 @@ _MAX_SET: Final = 40_000
 _MAX_OF_CANDIDATES: Final = 20_000
 """Maximum length of each text of all candidates together, for the same reason: a cluster can have hundreds."""
 
-kind_from_proto = enum_mapping(RecoveryKind, pb.RecoveryKind.DESCRIPTOR)[1]
+kind_to_proto, kind_from_proto = enum_mapping(RecoveryKind, pb.RecoveryKind.DESCRIPTOR)
 state_from_proto = enum_mapping(RecoveryState, pb.Recovery.State.DESCRIPTOR)[1]
 _step_kind = enum_mapping(StepKind, pb.StepKind.DESCRIPTOR)[1]
 _step_state = enum_mapping(StepState, pb.Step.State.DESCRIPTOR, StepState.UNKNOWN)[1]
@@ -174,7 +175,9 @@ def _map_with_sets(
 
 _acknowledged_to_proto, _acknowledged_from_proto = _map_with_sets(AcknowledgedTransactions, pb.Acknowledged, "gtid_set")
 _map_with_sets(RivalTransactions, pb.RivalTransactions, parts=["gtid_set"])
-_map_with_sets(Loss, pb.Loss, "gtid_set", parts=["primary_gtid_set"], names={"transaction_count": ""})
+loss_to_proto = _map_with_sets(Loss, pb.Loss, "gtid_set", parts=["primary_gtid_set"], names={"transaction_count": ""})[
+    0
+]
 _errant_to_proto, _errant_from_proto = _map_with_sets(
     ExtraTransactions, pb.ExtraTransactions, "never_acknowledged", "possibly_acknowledged", "unknown"
 )
@@ -188,6 +191,7 @@ _recovery_to_proto, _recovery_from_proto = mapping(
     Recovery,
     pb.Recovery,
     names={"failed": "instance", "failed_server_uuid": "server_uuid", "expected_version": "", "is_routine": ""},
+    without=("narrative",),
 )
 mapping(GateState, pb.GateState)  # From here on, for blocked findings.
 FINDING_KINDS: Final = {
@@ -237,6 +241,7 @@ def recovery_to_proto(recovery: Recovery, *, with_steps: bool = True) -> pb.Reco
     message = _recovery_to_proto(short)
     if recovery.change is not None:
         message.change.CopyFrom(change_to_proto(recovery))
+    message.narrative.CopyFrom(narrate(message))
     return message
 
 
@@ -244,11 +249,17 @@ def recovery_in_view(recovery: Recovery, view: int) -> pb.Recovery:
     """Return a recovery as message in a `RecoveryView`; any other than the full one is the basic one."""
     if view == pb.RECOVERY_VIEW_FULL:
         return recovery_to_proto(recovery)
-    steps = recovery.steps if recovery.change else ()  # The state of a change follows from them.
+    # The state of a change follows from all steps, and the narrative from two kinds.
+    steps = tuple(step for step in recovery.steps if recovery.change or step.kind in (StepKind.KILL, StepKind.ROUTE))
     message = recovery_to_proto(replace(recovery, steps=steps, candidates=(), gates=(), policy=(), phases=()))
+    del message.steps[:]
     if recovery.change:
-        del message.steps[:], message.change.steps[:]
+        del message.change.steps[:]
     return message
+
+
+def narrative_of(recovery: Recovery) -> pb.Narrative:
+    return recovery_in_view(recovery, pb.RECOVERY_VIEW_BASIC).narrative
 
 
 def recovery_from_proto(
@@ -436,9 +447,10 @@ def promotion_to_proto(primary: ClusterRecord, record: JournalRecord | None) -> 
     """Return the promotion of a primary; `record` is that of its recovery, None = the journal no longer has it."""
     promotion = health_pb2.Promotion(recovery_id=primary.recovery_id, publish_time=time_to_proto(primary.publish_time))
     if record is not None:
-        promotion.kind = pb.RecoveryKind.Value(f"RECOVERY_KIND_{record.recovery.kind.name}")
+        promotion.kind = kind_to_proto(record.recovery.kind)
         if (outage := record.recovery.outage) is not None:
             promotion.outage.FromTimedelta(outage)
+            promotion.outage_text = format_outage(outage)
     return promotion
 
 

@@ -258,7 +258,7 @@ async def test_timeline_begins_with_the_cluster_and_routine_recoveries_are_folde
         await expect(routine).to_be_visible()
         await expect(page.locator(".line li")).to_have_count(0)
         await routine.click()
-        await expect(page.locator(".line li")).to_contain_text("Semi-sync configuration")
+        await expect(page.locator(".line li")).to_contain_text("Configure semi-sync on")
 
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         await expect(page.locator(".timeline .term")).to_have_attribute("style", re.compile(r"left: 0%"))

@@ -310,7 +310,7 @@ function lastPromotion(health) {
   const { lastPromotion: last, drill } = health ?? {};
   const when = (time) => new Date(time).toLocaleString();
   const sentences = [
-    last && !health.story?.earlier && `The last promotion was ${ago(Date.parse(last.publishTime))}${last.outage ? `, with ${span(duration(last.outage))} without writes` : ''}.`,
+    last && !health.story?.earlier && `The last promotion was ${ago(Date.parse(last.publishTime))}${last.outageText ? `, with ${last.outageText} without writes` : ''}.`,
     drill?.problem && `The drill of ${when(drill.lastTime)}: ${drill.problem}.`,
     drill?.nextTime && `The next drill is on ${when(drill.nextTime)}.`,
   ].filter(Boolean);

@@ -199,36 +199,9 @@ export function clusters() {
   return sorted;
 }
 
-const KINDS = {
-  dead_primary: 'Failover',
-  dead_co_primary: 'Failover',
-  forced_failover: 'Failover',
-  forced_takeover: 'Failover',
-  switchover: 'Switchover',
-  rejoin: 'Rejoin',
-  rebuild: 'Rebuild',
-  fence: 'Server made read-only',
-  restarted_primary: 'Restarted primary made writable',
-  stopped_replica: 'Replication started again',
-  read_only_primary: 'Primary made writable',
-  dead_intermediate: 'Replicas moved from a dead source',
-  dead_group_member: 'Replicas moved from a dead group member',
-  reconcile: 'Semi-sync configuration',
-  standby: 'Standby rearranged',
-  upstream: 'Upstreams adjusted',
-  reconnect: 'Replicas reconnected',
-  topology_change: 'Topology change',
-};
-
-/** Their second server is only the primary or the source, so an arrow would suggest a move. */
-const WITHOUT_MOVE = ['fence', 'rejoin', 'rebuild', 'stopped_replica', 'upstream'];
-
 export const capitalised = (text = '') => text.charAt(0).toUpperCase() + text.slice(1);
 
 export const asWords = (name) => capitalised(String(name ?? '').replaceAll('_', ' '));
-
-export const kindWords = (recovery) =>
-  recovery.change ? asWords(recovery.change) : (KINDS[recovery.kind] ?? asWords(recovery.kind));
 
 /** Return whether a recovery has only kept settings as the policy wants them, which follows most other ones. */
 export const isRoutine = ({ kind, state, by }) => kind === 'reconcile' && state === 'succeeded' && by === 'automatic';
@@ -256,11 +229,5 @@ export function finalAttempts(recoveries) {
   return entries;
 }
 
-/** Return what a recovery did or does, in a sentence. */
-export function sentence(recovery) {
-  const { failed, successor, source } = recovery;
-  const to = successor ?? source;
-  if (recovery.kind === 'reconcile' && recovery.state === 'failed') return `Could not configure semi-sync on ${shorten(failed)}`;
-  if (!to || to === failed || WITHOUT_MOVE.includes(recovery.kind)) return `${kindWords(recovery)}: ${shorten(failed)}`;
-  return `${kindWords(recovery)}: ${shorten(failed)} → ${shorten(to)}`;
-}
+/** Return the summary of a recovery as a title: `Failover: db1 → db2`. */
+export const sentence = ({ summary = '' }) => capitalised(shorten(summary)).replace(/^(\w+) (\S+) -> /, '$1: $2 → ');

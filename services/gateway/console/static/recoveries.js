@@ -39,15 +39,15 @@ export function recoveryLine([id, recovery], ofCluster = false) {
       { href: href('recovery', id) },
       h('time', null, ofCluster ? ago(recovery.start) : timeText(recovery.start)),
       mark(state, word),
-      h('span', { class: 'what' }, h('b', null, unbroken(sentence(recovery))), h('span', { class: 'quiet' }, [!ofCluster && clusterName(recovery), recovery.by && recovery.by !== 'automatic' && `by ${recovery.by}`, state !== 'good' && word, recovery.attempts > 1 && `${recovery.attempts} attempts`].filter(Boolean).join(' · ')), recovery.successor && ['bounded', 'unknown'].includes(recovery.loss) && h('b', { class: 'weak' }, 'Transactions may be lost')),
+      h('span', { class: 'what' }, h('b', null, unbroken(sentence(recovery))), h('span', { class: 'quiet' }, [!ofCluster && clusterName(recovery), recovery.by && recovery.by !== 'automatic' && `by ${recovery.by}`, state !== 'good' && word, recovery.attempts > 1 && `${recovery.attempts} attempts`].filter(Boolean).join(' · ')), recovery.mayHaveLost && h('b', { class: 'weak' }, 'Transactions may be lost')),
       h('span', { class: 'took' }, took(recovery)),
     ),
   );
 }
 
-function took({ outage, outageOpen, start, end }) {
+function took({ outageText, outageOpen, start, end }) {
   if (outageOpen) return 'writes not confirmed';
-  if (outage !== undefined) return `${span(outage)} without writes`;
+  if (outageText) return `${outageText} without writes`;
   return end ? span(end - start) : 'running';
 }
 
@@ -146,7 +146,7 @@ export function recoveryView(id) {
   );
   const recovery = value?.recovery;
   if (!recovery) return h('p', { class: 'empty' }, error ? error.message : 'Loading …');
-  const shown = row ?? { kind: recovery.kind.replace('RECOVERY_KIND_', '').toLowerCase(), failed: recovery.instance, successor: recovery.successor, state: recovery.state.replace('STATE_', '').toLowerCase() };
+  const shown = row ?? { summary: recovery.narrative?.summary, outageOpen: recovery.outageOpen, state: recovery.state.replace('STATE_', '').toLowerCase() };
   const [state, word] = stateOf(shown);
   const reason = recovery.options?.reason || recovery.change?.reason;
   return [
@@ -162,7 +162,7 @@ export function recoveryView(id) {
     recovery.description && h('p', { class: 'story' }, prose(recovery.description)),
     recovery.phases?.length > 0 && phases(withGaps(recovery)),
     facts(
-      ['Without writes for', recovery.outageOpen ? 'longer than this recovery' : recovery.outage && span(duration(recovery.outage))],
+      ['Without writes for', recovery.outageOpen ? 'longer than this recovery' : recovery.narrative?.outage],
       ['Requested by', recovery.startedBy !== 'automatic' && recovery.startedBy],
       ['Reason', reason],
       ['Do not follow', recovery.lostReplicas?.join(', ')],

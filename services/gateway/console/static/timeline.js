@@ -3,13 +3,12 @@
 import { call } from './api.js';
 import { chartView } from './chart.js';
 import { h } from './dom.js';
-import { asWords, get, kindWords, sentence, shorten } from './fleet.js';
+import { asWords, capitalised, get, sentence, shorten } from './fleet.js';
 import { duration, href, longName, mark, span, timeText } from './show.js';
 import { answerTo, update } from './updates.js';
 
 const MINUTE = 60_000;
 const RANGES = { 'Last 10 min': 10 * MINUTE, 'Last hour': 60 * MINUTE, 'Last day': 24 * 60 * MINUTE };
-const PROMOTIONS = ['dead_primary', 'dead_co_primary', 'forced_failover', 'forced_takeover', 'switchover'];
 const MARKS = { running: 'working', succeeded: 'good', failed: 'critical', cancelled: 'paused' };
 const MIN_RANGE = 2 * MINUTE;
 /** Further replicas are left out of the chart: those with the lowest lag. */
@@ -37,7 +36,7 @@ export function timeline(id, primary, recoveries) {
     times,
     range: [start, end],
     outages: promotions.filter(({ outage }) => outage).map(({ outage, end: to }) => ({ from: to - outage, to })),
-    promotions: promotions.map((recovery) => ({ moment: recovery.end, label: `${kindWords(recovery)} to ${shorten(recovery.successor)}` })),
+    promotions: promotions.map((recovery) => ({ moment: recovery.end, label: `${capitalised(recovery.procedure)} to ${shorten(recovery.successor)}` })),
   };
   const writes = [line('Transactions', times, writeHistory, (sample) => sample.transactionsPerSecond ?? 0)];
   const chart = (name, lines, format, minTop) => {
@@ -83,7 +82,7 @@ function knownSince(id, recoveries, samples) {
   return Math.min(published, recoveries.at(-1)[1].start, ...samples.slice(0, 1).map(({ beginTime }) => Date.parse(beginTime)));
 }
 
-const hasPromoted = ({ kind, state, failed, successor }) => PROMOTIONS.includes(kind) && successor && successor !== failed && !['running', 'failed', 'cancelled'].includes(state);
+const hasPromoted = ({ promoted, state }) => promoted && state !== 'running';
 
 /** Return the periods of the primaries, newest first. */
 function terms(primary, recoveries, start, end) {

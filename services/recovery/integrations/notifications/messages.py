@@ -12,6 +12,7 @@ from typing import Final
 from primacy.advice.v1.advice_pb2 import Advice
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1.recovery_pb2 import Narrative
 
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Loss, LossState
@@ -27,15 +28,14 @@ from services.recovery.health.verdict import (
     get_verdict,
     is_explained_by,
 )
+from services.recovery.messages.convert import narrative_of
 from services.shared.advice.convert import advice_to_proto, labelled
-from services.shared.mysql.gtid import abbreviated
 from services.shared.registry.items import moment
 from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
 from services.shared.wording import and_more
 
 _MAX_TITLES: Final = 20
-_MAX_GTID_SET: Final = 200
 _EXAMPLE_DOMAIN: Final = "mysql-headless.databases-production.svc.europe-west.example.com"
 BLOCKED_AFTER: Final = timedelta(seconds=10)
 """How long a recovery must be blocked before a message is sent: many blocks end within seconds."""
@@ -131,18 +131,17 @@ def of_recovery(recovery: Recovery, block_period: timedelta) -> Notification | N
     """Return the message about an ended recovery; None = an operator requested the change, and needs no message."""
     if recovery.kind in (RecoveryKind.TOPOLOGY_CHANGE, RecoveryKind.RECONNECT):
         return None
-    cluster = recovery.cluster_alias or recovery.cluster_id
+    cluster, narrative = recovery.cluster_alias or recovery.cluster_id, narrative_of(recovery)
     facts = (
         *_problem(recovery),
-        *_outcome(recovery),
-        *_lost(recovery),
+        *_outcome(recovery, narrative),
         *_next_failover(recovery, block_period),
-        *_to_do(recovery),
+        *_to_do(recovery, narrative),
     )
     return Notification(
-        _severity(recovery),
+        _severity(recovery, narrative),
         cluster,
-        f"{cluster}: {_title(recovery)}",
+        f"{cluster}: {narrative.headline}",
         tuple(f"{name}: {text}." for name, text in facts),
         recovery.recovery_id,
         recovery.end_time,
@@ -341,63 +340,14 @@ def _since(time: datetime | None) -> str:
     return "" if time is None else f", since {moment(time)}"
 
 
-def _severity(recovery: Recovery) -> Severity:
+def _severity(recovery: Recovery, narrative: Narrative) -> Severity:
     if not recovery.state.succeeded:
         is_urgent = recovery.state is RecoveryState.FAILED and not recovery.kind.attaches
         return Severity.CRITICAL if is_urgent else Severity.WARNING
-    if _may_have_lost(recovery) or recovery.outage_open:
+    if narrative.may_have_lost or recovery.outage_open:
         return Severity.CRITICAL
     requested = recovery.started_by != AUTOMATIC and recovery.state is RecoveryState.SUCCEEDED
     return Severity.INFO if requested else Severity.WARNING
-
-
-def _may_have_lost(recovery: Recovery) -> bool:
-    if (loss := recovery.loss) is None or loss.state is LossState.PROVEN_NONE:
-        return False
-    # Without a flush at each commit, the loss of every restart is unknown, also that of a clean one.
-    return recovery.kind.begins_with_freeze or (recovery.kind is RecoveryKind.RESTARTED_PRIMARY and bool(loss.doubt))
-
-
-_DONE: Final = {
-    RecoveryKind.FENCE: "the former primary {failed} came back and was made read-only",
-    RecoveryKind.DEAD_INTERMEDIATE: "{failed} has failed, and its replicas were moved",
-    RecoveryKind.DEAD_GROUP_MEMBER: "{failed} has failed, and its replicas were moved",
-    RecoveryKind.UPSTREAM: "the upstreams of {failed} were matched to its role",
-    RecoveryKind.STANDBY: "{failed} was moved to the source that its subcluster requires",
-    RecoveryKind.STOPPED_REPLICA: "the replication of {failed} had stopped, and was started again",
-    RecoveryKind.DEGRADE: "{failed} commits without a replica, so new writes have only one copy",
-    RecoveryKind.RECONCILE: "the durability settings were applied to {failed} and its replicas",
-    RecoveryKind.READ_ONLY_PRIMARY: "the primary {failed} was read-only and accepts writes again",
-    RecoveryKind.RESTARTED_PRIMARY: "the primary {failed} has restarted and accepts writes again",
-    RecoveryKind.REWIND: "{failed} was rewound: it rolls back the transactions that it never acknowledged",
-    RecoveryKind.REJOIN: "{failed} replicates from {successor}",
-    RecoveryKind.REBUILD: "{failed} was rebuilt, and replicates from {successor}",
-    RecoveryKind.SWITCHOVER: "{successor} is the new primary in place of {failed}, as requested",
-    RecoveryKind.FORCED_FAILOVER: "{successor} is the new primary in place of {failed}, as requested",
-    RecoveryKind.FORCED_TAKEOVER: "{successor} is the new primary in place of {failed}, as requested",
-}
-
-
-def _title(recovery: Recovery) -> str:
-    names = {"failed": recovery.failed, "successor": recovery.successor}
-    if recovery.is_done(StepKind.KILL):
-        return f"the former primary {recovery.failed} came back with waiting commits, and was killed for a rewind"
-    if recovery.state.succeeded:
-        done = _DONE.get(recovery.kind, "{failed} has failed, {successor} is the new primary").format(**names)
-        done += "; WRITES MAY STILL FAIL" if recovery.outage_open else ""
-        return f"{done}; TRANSACTIONS MAY BE LOST" if _may_have_lost(recovery) else done
-    if recovery.state is RecoveryState.CANCELLED:
-        return f"the {_name(recovery)} of {recovery.failed} was cancelled"
-    if recovery.kind.begins_with_freeze:
-        return f"{recovery.failed} has failed, and there is NO NEW PRIMARY: the failover failed"
-    if recovery.kind is RecoveryKind.FENCE:
-        return f"the former primary {recovery.failed} came back and STILL ACCEPTS WRITES: it could not be fenced"
-    return f"the {_name(recovery)} of {recovery.failed} FAILED"
-
-
-def _name(recovery: Recovery) -> str:
-    name = recovery.kind.value.replace("_", " ")
-    return name if recovery.kind is RecoveryKind.SWITCHOVER or recovery.kind.attaches else f"recovery ({name})"
 
 
 Facts = Iterator[tuple[str, str]]
@@ -417,7 +367,7 @@ def _problem(recovery: Recovery) -> Facts:
         yield "Requested by", f"{recovery.started_by}{reason}"
 
 
-def _outcome(recovery: Recovery) -> Facts:
+def _outcome(recovery: Recovery, narrative: Narrative) -> Facts:
     if recovery.error:
         yield "Error", recovery.error.rstrip(".")
     if (export := recovery.last_step(StepKind.EXPORT) or recovery.last_step(StepKind.REWIND)) and export.outcome:
@@ -427,26 +377,14 @@ def _outcome(recovery: Recovery) -> Facts:
         count = sum(step.kind is StepKind.REPOINT and step.state is StepState.DONE for step in recovery.steps)
         since = f"{recovery.successor} accepts writes since {moment(promoted)}"
         yield "Done", f"{since}; replicas below it: {count}"
-    down = recovery.outage
-    if down is not None:
-        yield "Writes", f"refused for about {down.total_seconds():.1f} s"
+    if narrative.outage:
+        yield "Writes", f"refused for about {narrative.outage}"
     elif recovery.outage_open:
         yield "Writes", "not seen to work again; `primacy status` shows the present"
     elif recovery.kind.begins_with_freeze and not recovery.state.succeeded:
         yield "Writes", "refused until a server is promoted"
-
-
-def _lost(recovery: Recovery) -> Facts:
-    loss = recovery.loss
-    if loss is None or not (recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.RESTARTED_PRIMARY):
-        return
-    if loss.state is LossState.PROVEN_NONE:
-        yield "Loss", f"none so far; {recovery.failed} is checked when it responds" if loss.provisional else "none"
-    elif loss.state is LossState.BOUNDED:
-        count = "some" if loss.transaction_count is None else f"up to {loss.transaction_count}"
-        yield "Loss", f"{count} transactions, {abbreviated(loss.gtid_set, _MAX_GTID_SET)}"
-    else:
-        yield "Loss", f"not known: {loss.proof.rstrip('.')}"
+    if narrative.loss:
+        yield "Loss", narrative.loss
 
 
 def _next_failover(recovery: Recovery, block_period: timedelta) -> Facts:
@@ -457,7 +395,7 @@ def _next_failover(recovery: Recovery, block_period: timedelta) -> Facts:
         yield "Optional", f"check the cluster, then allow the next failover with `{acknowledge} --reason WHY`"
 
 
-def _to_do(recovery: Recovery) -> Facts:
+def _to_do(recovery: Recovery, narrative: Narrative) -> Facts:
     failed = recovery.failed
     if recovery.lost_replicas:
         yield "Replicas that do not replicate from the new primary", ", ".join(map(str, recovery.lost_replicas))
@@ -465,7 +403,7 @@ def _to_do(recovery: Recovery) -> Facts:
         yield "To do", f"stop {failed}, or keep applications away from it"
     elif recovery.state is RecoveryState.FAILED and recovery.kind.begins_with_freeze:
         yield ("To do", f"`primacy failover {failed} --if-failed` tries again; with --plan, it shows the obstacles")
-    elif _may_have_lost(recovery):
+    elif narrative.may_have_lost:
         yield (
             "To do",
             f"keep the data of {failed}: when it runs again, `primacy server errant export {failed}` saves the loss",

@@ -96,9 +96,9 @@ UNFLUSHED = Loss(LossState.UNKNOWN, proof="it does not flush")
     ("recovery", "severity", "part"),
     [
         (
-            replace(FAILOVER, loss=Loss(LossState.BOUNDED, gtid_set="aa:7-9", transaction_count=3)),
+            replace(FAILOVER, loss=Loss(LossState.BOUNDED, gtid_set="0-1-7-9")),
             Severity.CRITICAL,
-            "Loss: up to 3 transactions, aa:7-9.",
+            "Loss: up to 3 transactions, 0-1-7-9.",
         ),
         (
             replace(FAILOVER, loss=Loss(LossState.UNKNOWN, proof="the primary was never read")),

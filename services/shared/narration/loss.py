@@ -1,0 +1,60 @@
+"""Words for the transactions that a recovery has lost, or that a plan would lose."""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+from primacy.recovery.v1.recovery_pb2 import Loss
+
+from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, abbreviated
+
+_MAX_GTID_SET: Final = 200
+_NAMES: Final = {Loss.STATE_PROVEN_NONE: "none, proven", Loss.STATE_BOUNDED: "bounded", Loss.STATE_UNKNOWN: "unknown"}
+
+
+class LossPhrase(enum.Enum):
+    """The data loss of a promotion, as the end of a sentence."""
+
+    NOTHING = "nothing lost"
+    NOTHING_SO_FAR = "nothing lost so far"
+    NONE_FOUND = "no loss found"
+    POSSIBLE = "the last writes may be lost"
+    SOME = "some transactions lost that clients may have seen committed"
+    LATER_WRITES = "but {former} has writes that the primary lacks"
+
+
+def phrase_loss(loss: Loss, *, has_own_writes: bool, has_lost_nothing: bool) -> LossPhrase:
+    """Return the loss of a past promotion, given what was seen on the former primary since."""
+    if has_own_writes and not loss.gtid_set:
+        return LossPhrase.LATER_WRITES
+    if loss.state == Loss.STATE_PROVEN_NONE:
+        return LossPhrase.NOTHING_SO_FAR if loss.provisional else LossPhrase.NOTHING
+    if has_lost_nothing:
+        return LossPhrase.NONE_FOUND
+    return LossPhrase.SOME if loss.gtid_set else LossPhrase.POSSIBLE
+
+
+def name_loss(loss: Loss) -> str:
+    return "none so far" if loss.provisional else _NAMES.get(loss.state, "not stated")
+
+
+def describe_loss(loss: Loss, former: str) -> str:
+    """Return a loss with its transactions, or with the reason why it is not known."""
+    if loss.state == Loss.STATE_PROVEN_NONE:
+        return f"none so far; {former} is checked when it responds" if loss.provisional else "none"
+    if loss.state != Loss.STATE_BOUNDED:
+        return f"not known: {loss.proof.rstrip('.')}"
+    count = count_lost(loss)
+    amount = "some transactions" if count is None else f"up to {count} transaction{'s' * (count != 1)}"
+    return f"{amount}, {abbreviated(loss.gtid_set, _MAX_GTID_SET)}"
+
+
+def count_lost(loss: Loss) -> int | None:
+    """Return the most transactions that are lost; None if that is unknown, or the record has only a part of the set."""
+    if loss.state != Loss.STATE_BOUNDED:
+        return 0 if loss.state == Loss.STATE_PROVEN_NONE else None
+    try:
+        return (MysqlGtidSet if ":" in loss.gtid_set else MariadbGtidSet).parse(loss.gtid_set).count() or None
+    except GtidFormatError:
+        return None
