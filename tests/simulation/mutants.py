@@ -298,7 +298,7 @@ _OUTDATED_PROOFS: Final = (
     ),
     Mutant(
         "restored-record-is-ignored",
-        "services.recovery.controller.policy:Policies.cluster",
+        "services.recovery.controller.node:RecoveryNode.cluster",
         "state.restored.get(cluster_id)",
         "None",
         Family.DEGRADATION,

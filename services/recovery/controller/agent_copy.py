@@ -15,8 +15,7 @@ from typing import Any, Final
 
 from primacy.recovery.v1.agent_pb2 import CopyOrder, CopyStatus
 
-from services.recovery.controller.node import RecoveryNode
-from services.recovery.controller.with_agents import await_agent
+from services.recovery.controller.node import RecoveryNode, await_agent
 from services.recovery.core.model.cluster.situation import instance_of
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.agents import AgentFailed, AgentRefused

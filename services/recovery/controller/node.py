@@ -34,7 +34,7 @@ from services.recovery.ports import (
     Unpin,
 )
 from services.shared.registry.items import Scope
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable, NoLeader, NotLeader
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -49,6 +49,9 @@ _FEED_WAIT_S: Final = 1.0
 """The longest wait until the topology stream delivers a probe result that discovery has already returned."""
 _FEED_POLL_S: Final = 0.01
 _LEASE_POLL_S: Final = 0.005
+_RECONNECT_S: Final = 4.0
+"""Seconds that a recovery step waits for a host's agent to reconnect; an agent retries after 3.5 s."""
+_AGENT_POLL_S: Final = 0.05
 
 
 async def await_valid_lease(guard: LeaseGuard) -> None:
@@ -61,6 +64,13 @@ async def await_valid_lease(guard: LeaseGuard) -> None:
             if guard.now_ns() > latest_ns or not guard.may_be_extended:
                 raise
         await asyncio.sleep(_LEASE_POLL_S)
+
+
+async def await_agent(server: InstanceKey, agents: Agents, timeout_s: float = _RECONNECT_S) -> None:
+    """Wait until the agent of a server responds, or the time is over."""
+    deadline_s = monotonic_s() + timeout_s
+    while not agents.watches(server) and monotonic_s() < deadline_s:  # noqa: ASYNC110  Silence has no event.
+        await asyncio.sleep(_AGENT_POLL_S)
 
 
 class PlanningTurns:

@@ -6,12 +6,12 @@ log (rewind). It also keeps the option file of a MariaDB server.
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from services.recovery.controller.node import await_agent
 from services.recovery.core.model.operations import WriteOptionFile
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.servers.agents import (
@@ -31,14 +31,9 @@ from services.recovery.ports import Agents
 from services.shared.mysql.extra_transactions import Same
 from services.shared.mysql.gtid import GtidFormatError
 from services.shared.runtime.clock import monotonic_s
-from services.shared.topology.key import InstanceKey
 
 if TYPE_CHECKING:
     from services.recovery.controller.runner import RecoveryRunner
-
-_RECONNECT_S: Final = 4.0
-"""Seconds that a recovery step waits for a host's agent to reconnect; an agent retries after 3.5 s."""
-_POLL_S: Final = 0.05
 
 
 async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: LeaseGuard, agents: Agents) -> StepResult:
@@ -152,10 +147,3 @@ async def write_option_file(command: Command, guard: LeaseGuard, agents: Agents)
     except AgentFailed as failure:
         error = f"its agent has not confirmed the option file: {failure}"
         return StepResult(step.number, StepState.FAILED, error=error, remaining=step.statements)
-
-
-async def await_agent(server: InstanceKey, agents: Agents, timeout_s: float = _RECONNECT_S) -> None:
-    """Wait until the agent of a server responds, or the time is over."""
-    deadline_s = monotonic_s() + timeout_s
-    while not agents.watches(server) and monotonic_s() < deadline_s:  # noqa: ASYNC110  Silence has no event.
-        await asyncio.sleep(_POLL_S)
