@@ -72,6 +72,7 @@ DEAD = analysis_pb2.Finding(
     instance=at("p"),
     kind=analysis_pb2.FINDING_KIND_DEAD_PRIMARY,
     orchestrator_code="DeadMaster",
+    severity=analysis_pb2.SEVERITY_CRITICAL,
     actionable=True,
     description="The primary does not respond and no replica hears from it.",
     counts=analysis_pb2.ReplicaCounts(replicas=3, valid=3, failing_to_connect=3, lagging=1),
@@ -170,7 +171,7 @@ def test_finding_says_what_where_since_when_and_why() -> None:
     assert (
         text(findings_lines([DEAD], timedelta(seconds=1), NOW))
         == """
-dead-primary p:3306 for 2.00 s  cluster orders  can be recovered
+CRITICAL dead-primary p:3306 for 2.00 s  cluster orders  can be recovered
   The primary does not respond and no replica hears from it.
   3 replicas, 3 responding, 0 replicating, 3 cannot connect to the source, 1
     lagging"""
@@ -602,9 +603,10 @@ def test_a_finding_has_its_code_and_its_marks() -> None:
         instance=at("p"),
         kind=analysis_pb2.FINDING_KIND_DEAD_PRIMARY,
         replicas_downtimed=True,
+        severity=analysis_pb2.SEVERITY_CRITICAL,
     )
     head, marks = text(findings_lines([finding], timedelta(seconds=1), NOW)).splitlines()[1:3]
-    assert head.startswith("dead-primary p:3306")
+    assert head.startswith("CRITICAL dead-primary p:3306")
     assert "all replicas in downtime" in marks
 
 
