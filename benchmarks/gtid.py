@@ -35,7 +35,7 @@ def main() -> None:
         "union": lambda: left | right,
         "subtract": lambda: left - right,
         "intersect": lambda: left & right,
-        "contains": lambda: right <= left,
+        "contains": lambda: left.contains(right),
     }
     for name, work in measured.items():
         took: list[float] = []

@@ -19,7 +19,7 @@ from typing import IO, Final, NamedTuple
 from services.agent.errors import Refused
 from services.agent.process import Process
 from services.shared.mysql.binlog import ENCRYPTED_MAGIC, GTIDS, HEADER, MAGIC, Gtid, Kind, earlier_gtids
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 
 _CHECKSUM: Final = 4
 _STANDALONE: Final = 0x01
@@ -52,7 +52,7 @@ class LogFile:
 
     path: Path
     description: bytes
-    earlier: GtidSet
+    earlier: MysqlGtidSet | MariadbGtidSet
 
     @classmethod
     def read(cls, path: Path) -> LogFile:
@@ -189,7 +189,7 @@ class History:
         """Return whether a transaction is the server's own, or if it or the one before it is in one of some sets."""
         numbers = filter(None, (gtid.number, gtid.number - 1))
         return self.is_own(gtid) or any(
-            _contains(gtids, Gtid(gtid.origin, n).as_set()) for n in numbers for gtids in known
+            gtids.has_reached(Gtid(gtid.origin, n).as_set()) for n in numbers for gtids in known
         )
 
 
@@ -224,7 +224,7 @@ def find_tail(
         has = type(files[0].earlier).parse(gtid_set)
         # A replay lowers MariaDB's position, so the replica may seem to have a file that it has not read.
         is_unread = position and any(older.name == name for older in paths[: -len(files)])
-        if _contains(has, files[0].earlier) and not (is_unread and isinstance(has, MariadbGtidSet)):
+        if has.has_reached(files[0].earlier) and not (is_unread and isinstance(has, MariadbGtidSet)):
             break
     else:
         raise Refused(f"the replica lacks transactions that are older than {paths[0]}, the oldest file")
@@ -232,25 +232,21 @@ def find_tail(
     start = position if first.path.name == name and first.is_boundary(position) else len(MAGIC)
     try:
         for file in files:
-            if not _contains(type(has).parse(",".join(filter(None, (gtid_set, tail.gtid_set)))), file.earlier):
+            if not GtidSet.recorded(gtid_set, tail.gtid_set).has_reached(file.earlier):
                 raise Refused(f"the file before {file.path} lacks transactions")
             for gtid, begin, end in transactions(file, start if file is first else len(MAGIC), deadline_s):
                 if isinstance(has, MariadbGtidSet):  # A position stands for all lower numbers of its domain.
                     tail.note_order(gtid, file)
-                if _contains(has, gtid.as_set()):
+                if has.has_reached(gtid.as_set()):
                     continue
                 if history and not tail.is_continued_by(gtid) and not history.is_continued_by(gtid, (has, seen)):
                     raise Refused(f"{gtid} in {file.path} does not continue the history of the server")
                 tail.add(gtid, file, begin, end)
-        if not _contains(type(has).parse(",".join(filter(None, (gtid_set, tail.gtid_set)))), seen):
+        if not GtidSet.recorded(gtid_set, tail.gtid_set).has_reached(seen):
             raise Refused(f"{paths[-1]} ends before the last transaction that the server had")
     except (Refused, OSError) as error:
         tail.doubt = str(error)
     return tail
-
-
-def _contains(whole: GtidSet, part: GtidSet) -> bool:
-    return part <= whole  # type: ignore[operator]  # One log has one flavor.
 
 
 def transactions(file: LogFile, offset: int, deadline_s: float) -> Iterator[tuple[Gtid, int, int]]:

@@ -24,12 +24,7 @@ BARE_PYTEST: Final = [
 ]  # fmt: skip
 _EQUIVALENT: Final = (
     "`not missing_gtids` is False",
-    "`target_gtids is None or not subtract_if_known(get_executed(donor) or target_gtids, target_gtids)` is False",
-    "without `not subtract_if_known(get_executed(donor) or target_gtids, target_gtids)`",
-    "without `target_gtids is None`",
-    "without `target_gtids`",
-    "without `replica_gtids`",
-    "`recorded_gtids` is True",
+    "`not (donor.executed_gtids - target.executed_gtids).or_empty()` is False",
 )
 """Mutations that change no result: of shortcuts for speed, and of checks for the type checker."""
 

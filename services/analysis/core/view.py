@@ -22,7 +22,7 @@ from services.analysis.core.progress import Progress
 from services.analysis.core.registry import EndedRecovery
 from services.analysis.core.replica import is_binlog_server, is_primary
 from services.shared.advice.advice import NO_ADVICE, Advice
-from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, without_writer
+from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.durability import never_falls_back
 from services.shared.registry.observers import Observer
@@ -459,4 +459,4 @@ def _may_have_written_since(primary: Instance, server: Instance, extra: GtidSet)
     primary_time, server_time = primary.reading.last_seen_time, server.reading.last_seen_time
     is_older = primary_time is not None and server_time is not None and primary_time < server_time
     is_working = primary.responds and primary.writable and primary.setback is None
-    return is_older and is_working and not without_writer(extra, primary)
+    return is_older and is_working and not extra.without_writer(primary)

@@ -27,7 +27,6 @@ from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.controller.state import NodeState, is_primary_failure
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import JournalRecord
-from services.recovery.core.model.servers.positions import get_executed
 from services.recovery.messages.convert import (
     judged_in,
     leadership_from_proto,
@@ -257,7 +256,7 @@ def _read_ahead(instances: Iterable[Instance]) -> None:
     """Parse long GTID sets outside the event loop, before a plan needs them: 5 MB take 0.3 s, once."""
     for instance in instances:
         if len(instance.executed_gtid_set) > _LONG:
-            in_thread(get_executed, instance)
+            in_thread(instance.gtids_in, instance.executed_gtid_set)
 
 
 def _readable(messages: Iterable[journal_pb2.RecoveryRecord]) -> list[JournalRecord]:

@@ -20,7 +20,7 @@ from services.recovery.core.model.servers.agents import (
     find_search_start,
     format_tail_export_command,
 )
-from services.recovery.core.model.servers.positions import find_own_transactions, get_executed, union
+from services.recovery.core.model.servers.positions import find_own_transactions
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.command import Command, StepResult
 from services.recovery.core.model.steps.fence import FenceCommand, FenceResult
@@ -69,8 +69,8 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, runner: RecoveryRunn
     assert command.instance is not None
     began_s, number, primary = monotonic_s(), command.step.number, command.primary
     replica = await runner.node.executor.read(command.instance)
-    has, start = get_executed(replica), find_search_start(replica, primary)
-    if not replica.responds or has is None or start is None:
+    has, start = replica.executed_gtids, find_search_start(replica, primary)
+    if not replica.responds or not has.is_known or start is None:
         error = replica.reading.error or "its position is not known"
         return RescueResult(number, StepState.FAILED, error=error, reading=replica)
     if replica.traits.has_gtid_positions and find_own_transactions(replica, primary) != Same():
@@ -78,7 +78,8 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, runner: RecoveryRunn
         return RescueResult(number, StepState.FAILED, error=error, reading=replica)
     try:
         offer = await runner.node.agents.serve_log(primary.key, replica, start, command.timeout, guard)
-        logged = union(has, type(has).parse(offer.gtid_set))
+        if why_unknown := (logged := has | replica.gtids_in(offer.gtid_set)).why_unknown:
+            raise GtidFormatError(why_unknown)
     except (AgentFailed, GtidFormatError) as failure:
         return RescueResult(number, StepState.FAILED, error=f"the agent of {primary.key}: {failure}", reading=replica)
     result = StepResult(

@@ -26,12 +26,10 @@ from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.operations import ChangeSource, SetSemiSync
 from services.recovery.core.model.recovery import PromotionPosition
 from services.recovery.core.model.servers.positions import (
-    get_executed,
     get_received_position,
     get_unapplied,
     has_applied_relay_log,
     has_received,
-    subtract,
 )
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.model.steps.applier import ApplierCommand, ApplierResult, SlowApplierResult
@@ -40,7 +38,7 @@ from services.recovery.execute.channels import change_to_address, why_not_applyi
 from services.recovery.execute.waiting import ProgressDeadline, pauses
 from services.recovery.execute.work import AnyWork, StepFailed, Work, end_application_sessions, kill_and_wait
 from services.shared.mysql.errors import MysqlError
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated, parse_gtid_set
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -95,7 +93,7 @@ class ApplierWatch:
             position = position, channel and channel.read_position, self._changed_rows
         executes = self._deadline.note(position, now_s, busy=bool(activity)) and not why_not_applying(state, source)
         doing = f"is busy ({activity or 'applying changes'})" if executes else "is idle"
-        backlog = abbreviated(str(get_unapplied(state, source) or "an unknown amount"))
+        backlog = abbreviated(str(get_unapplied(state, source).or_empty() or "an unknown amount"))
         work.session.progress = (
             f"after {now_s - self._began_s:.0f} s, its SQL thread {doing}; still to apply: {backlog}"
         )
@@ -124,14 +122,6 @@ def disable_wait(work: AnyWork) -> None:
         work.send_all((SetSemiSync(source=False),))
 
 
-def target_of(work: Work[ApplierCommand], state: Instance) -> GtidSet | None:
-    assert state.flavor is not None
-    try:
-        return parse_gtid_set(state.flavor, work.command.target)
-    except ValueError:
-        return None
-
-
 def await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet, source: InstanceKey) -> StepResult:
     """Wait until a set is applied; give up after the timeout or an error of the applier."""
     started, watch, awaited = monotonic_s(), ApplierWatch(work), _awaited(work, state, target)
@@ -151,9 +141,7 @@ def await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet, 
             work.send_all((start,))
         problem = watch.why_stop(state, source, state.executed_gtid_set) or _why_not_receiving(work, state)
         if problem:
-            applied = get_executed(state)
-            left_over = subtract(target, applied) if applied is not None else target
-            return watch.failed(f"{problem}; still to apply: {left_over}")
+            return watch.failed(f"{problem}; still to apply: {target.without(state.executed_gtids)}")
         if MIN_LONG_BACKLOG <= (left := _count_missing(target, state)) < backlog:
             left_s = (monotonic_s() - started) * left / (backlog - left)
             if left_s > _SLOW_S and state.process and (flushing := work.session.read_flushing(state)).syncs_commits:
@@ -188,8 +176,7 @@ def await_file_position(
 
 def _count_missing(target: GtidSet, replica: Instance) -> int:
     """Return how many transactions of a set a replica has not executed; 0 if that is not known."""
-    applied = get_executed(replica)
-    return 0 if applied is None else subtract(target, applied).count()
+    return (target - replica.executed_gtids).or_empty().count()
 
 
 def with_gtid_set(work: AnyWork, outcome: str, state: Instance) -> StepResult:

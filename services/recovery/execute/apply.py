@@ -5,13 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.servers.positions import (
-    get_executed,
-    get_received,
-    has_applied_relay_log,
-    may_have_backlog,
-    subtract,
-)
+from services.recovery.core.model.servers.positions import get_received, has_applied_relay_log, may_have_backlog
 from services.recovery.core.model.steps.apply import ApplyCommand
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.applier import (
@@ -20,7 +14,6 @@ from services.recovery.execute.applier import (
     await_applied,
     await_position,
     promotion_position_of,
-    target_of,
 )
 from services.recovery.execute.commits import release_read_lock
 from services.recovery.execute.work import Work
@@ -40,16 +33,16 @@ def apply(work: Work[ApplyCommand]) -> StepResult:
 def _apply_by_gtid(work: Work[ApplyCommand]) -> StepResult:
     """Wait until the candidate has applied its relay log, and watch its progress."""
     state = work.instance if _has_no_backlog(work) else work.read()
-    source, has, applied = work.command.source, get_received(state, work.command.source), get_executed(state)
-    if has is None or applied is None:
+    source, has = work.command.source, get_received(state, work.command.source)
+    if not has.is_known:
         return work.failed("its position could not be read")
     # The journal shortens a long set. The replica has received nothing since, so its current set is the target.
-    target = has if is_abbreviated(work.command.target) else target_of(work, state)
-    if target is None:
+    target = has if is_abbreviated(work.command.target) else state.gtids_in(work.command.target)
+    if not target.is_known:
         return work.failed(f"its target, {work.command.target!r}, is not a GTID set of its flavor")
-    if subtract(target, has):
-        return ApplierWatch(work).failed(f"it no longer has {subtract(target, has)}, which it had received")
-    is_applied = not subtract(target, applied) and has_applied_relay_log(state, source)
+    if not has.has_reached(target):
+        return ApplierWatch(work).failed(f"it no longer has {target - has}, which it had received")
+    is_applied = state.executed_gtids.has_reached(target) and has_applied_relay_log(state, source)
     channel = state.channel_from(source)
     is_stopped = work.session.dialect.mariadb and channel and channel.is_stopped
     if is_applied and (is_stopped or not may_have_backlog(state, source)):  # The stated loss covers a stopped one.

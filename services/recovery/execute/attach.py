@@ -26,7 +26,7 @@ from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import disable_wait
-from services.recovery.execute.channels import has_executed, rejoin_remedy, thread_errors
+from services.recovery.execute.channels import has_reached_gtids, rejoin_remedy, thread_errors
 from services.recovery.execute.commit_times import matched
 from services.recovery.execute.interpreter import await_replicating, copied_channel
 from services.recovery.execute.privileged_clients import release_as_replica, resume_after_foreign_writes
@@ -203,7 +203,7 @@ def _why_not_applying(work: AnyWork, before: Instance, source: InstanceKey) -> s
         channel = state.channel_from(source)
         if channel is None or channel.has_stopped_thread:
             return f"its replication has stopped: {thread_errors(channel)}"
-        if has_executed(state, target):
+        if has_reached_gtids(state, target):
             return ""
     if state.executed_gtid_set != before.executed_gtid_set or state.configured_delay or work.session.applier_activity():
         return ""

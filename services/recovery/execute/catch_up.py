@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core.model.operations import StartReplica
-from services.recovery.core.model.servers.positions import get_executed, has_applied_relay_log, subtract
+from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.applier import ApplierResult
 from services.recovery.core.model.steps.catch_up import CatchUpCommand
@@ -25,10 +25,9 @@ from services.recovery.execute.applier import (
     await_position,
     is_exactly_at,
     promotion_position_of,
-    target_of,
     with_gtid_set,
 )
-from services.recovery.execute.channels import has_executed
+from services.recovery.execute.channels import has_reached_gtids
 from services.recovery.execute.commits import release_read_lock
 from services.recovery.execute.session import Ahead, Session
 from services.recovery.execute.waiting import polls
@@ -76,7 +75,7 @@ def _catch_up_with_blocked(work: Work[CatchUpCommand], key: InstanceKey) -> Step
                 if result.state is not StepState.DONE or not isinstance(result, ApplierResult):
                     return result
                 position = state.executed_gtid_set
-                if has_executed(replace(state, executed_gtid_set=result.gtid_set or ""), position):
+                if has_reached_gtids(replace(state, executed_gtid_set=result.gtid_set or ""), position):
                     return replace(result, source_gtid_set=position)
                 if monotonic_s() >= deadline:
                     return work.failed(f"{key} is read-only but still writes to its binary log")
@@ -128,11 +127,11 @@ def _catch_up_by_gtid(work: Work[CatchUpCommand]) -> StepResult:
     assert interim is not None
     work = _while_writes_wait(work) if interim == work.command.source and not work.command.keeps_up else work
     state = work.read()
-    target, applied = target_of(work, state), get_executed(state)
-    if target is None or applied is None:
+    target = state.gtids_in(work.command.target)
+    if not (missing_gtids := target - state.executed_gtids).is_known:
         return work.failed(f"its target, {work.command.target!r}, or its own position is not known")
     channel = state.channel_from(interim)
-    if not subtract(target, applied):
+    if not missing_gtids:
         result = with_gtid_set(work, f"it has all transactions of {interim}", state)
         return _with_log_of_donor(work, result, None) if channel else result
     if channel is None:
@@ -237,7 +236,7 @@ def _why_behind(work: AnyWork, source: Session, replica: Session, timeout: timed
 
 def _soon_has(replica: Session, state: Instance, position: str, within: timedelta) -> bool:
     # Read first: MariaDB can wait only for replicated transactions, not for those the server wrote itself.
-    return has_executed(state, position) or replica.wait_for_gtids(position, within)
+    return has_reached_gtids(state, position) or replica.wait_for_gtids(position, within)
 
 
 def _reaches(work: AnyWork, replica: Session, source: Session, within: timedelta) -> bool:

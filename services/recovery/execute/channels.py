@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import ChangeSource, SetNetTimeout, StartReplica
-from services.recovery.core.model.servers.positions import get_executed, has_applied_relay_log, subtract
+from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.recovery.core.model.servers.replicate_from import choose_source_endpoint
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
@@ -26,9 +25,8 @@ _NO_RESPONSE: Final = 2013
 _LOGGING_IN: Final = "unauthenticated user"
 
 
-def has_executed(replica: Instance, position: str) -> bool:
-    wanted, applied = get_executed(replace(replica, executed_gtid_set=position)), get_executed(replica)
-    return wanted is not None and applied is not None and not subtract(wanted, applied)
+def has_reached_gtids(replica: Instance, position: str) -> bool:
+    return replica.executed_gtids.has_reached(replica.gtids_in(position))
 
 
 def why_not_applying(state: Instance, source: InstanceKey) -> str:

@@ -21,7 +21,7 @@ from services.recovery.execute.channels import why_not_applying
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, Work
-from services.shared.mysql.gtid import GtidSet, abbreviated
+from services.shared.mysql.gtid import abbreviated
 from services.shared.runtime.clock import monotonic_s, sleep
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -56,7 +56,7 @@ def freeze(work: Work[FreezeCommand]) -> StepResult:
         ):
             return work.done("still applying: its IO thread is stopped later", state, work.command.step.statements)
     state = _stopped(work, before)
-    return _frozen(work, f"received {_shown(get_received(state, source))}", state)
+    return _frozen(work, f"received {abbreviated(str(get_received(state, source))) or 'nothing'}", state)
 
 
 def _freeze_by_position(work: Work[FreezeCommand], source: InstanceKey, before: Instance | None) -> StepResult:
@@ -119,12 +119,6 @@ def _at_rest(work: AnyWork, source: InstanceKey) -> Instance:
 def _place(state: Instance, source: InstanceKey) -> tuple[object, ...]:
     channel = state.channel_from(source)
     return () if channel is None else (channel.received_gtid_set, channel.read_position)
-
-
-def _shown(gtids: GtidSet | None) -> str:
-    if gtids is None:
-        return "an unknown set"
-    return abbreviated(str(gtids)) or "nothing"
 
 
 def _without_partial_transaction(work: AnyWork, state: Instance, source: InstanceKey) -> Instance:

@@ -46,7 +46,7 @@ from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.channels import (
     change_to_address,
     do_commits_wait_for_login,
-    has_executed,
+    has_reached_gtids,
     temporary_net_timeout,
     thread_errors,
     why_not_applying,
@@ -261,7 +261,7 @@ def _await_batch(work: AnyWork, wait: WaitForBatch) -> None:
         channel = state.channel_named(wait.channel)
         is_stopped = channel is None or channel.is_applier_stopped
         # The threads and the GTID set are not read at the same instant.
-        if has_executed(work.read() if is_stopped else state, wait.gtid_set):
+        if has_reached_gtids(work.read() if is_stopped else state, wait.gtid_set):
             return
         if is_stopped:
             raise StepFailed(f"its applier has stopped before the end of the batch: {thread_errors(channel)}")
@@ -299,7 +299,7 @@ def _await_source(work: AnyWork, wait: WaitForSource) -> None:
     with work.reader(wait.source) as source:
         for _ in polls(wait.timeout):
             work.guard.check_wait()
-            if has_executed(source.read_server(Instance(wait.source)), received):
+            if has_reached_gtids(source.read_server(Instance(wait.source)), received):
                 return
     raise StepFailed(
         f"it has transactions that {wait.source} has not applied within {wait.timeout.total_seconds():g} s"
@@ -331,7 +331,7 @@ def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) ->
     if isinstance(wait, WaitForTransactions):
         with work.reader(wait.of) as session:
             gtids = session.read_server(Instance(wait.of)).executed_gtid_set
-        return lambda state: has_executed(state, gtids)
+        return lambda state: has_reached_gtids(state, gtids)
     if channel is None:
         raise StepFailed(thread_errors(None))
     if not isinstance(wait, WaitForPosition):

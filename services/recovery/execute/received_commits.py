@@ -18,7 +18,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import KillStatement
-from services.recovery.core.model.servers.positions import get_executed, get_received, subtract_if_known
+from services.recovery.core.model.servers.positions import has_received_all
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.mysql.errors import MysqlError, StatementFailed
@@ -53,7 +53,5 @@ def end_waits_of_received_commits(work: AnyWork) -> None:
 def _has_whole_log(work: AnyWork, replica: Instance, primary: Instance) -> bool:
     with suppress(MysqlError), work.reader(replica.key) as session:
         replica = session.read_semi_sync(session.read_server(replica))
-        logged, received = get_executed(primary), get_received(replica, primary.key)
-        if logged is not None and received is not None and primary.key in replica.sources:
-            return replica.is_acknowledging and not subtract_if_known(logged, received)
+        return primary.key in replica.sources and replica.is_acknowledging and has_received_all(replica, primary)
     return False

@@ -17,13 +17,7 @@ from services.recovery.core.model.operations import (
     find_started_threads,
     with_running_threads,
 )
-from services.recovery.core.model.servers.positions import (
-    get_executed,
-    get_received,
-    get_unapplied,
-    has_applied_relay_log,
-    subtract_if_known,
-)
+from services.recovery.core.model.servers.positions import get_received, get_unapplied, has_applied_relay_log
 from services.recovery.core.model.servers.replicate_from import describe_changed_settings, may_be_in_lookup
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.command import StepResult
@@ -55,7 +49,7 @@ from services.recovery.execute.work import (
     keep_read_lock,
 )
 from services.shared.mysql.errors import MysqlError
-from services.shared.mysql.extra_transactions import Has, compare, without_writer
+from services.shared.mysql.extra_transactions import Has, compare
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -180,7 +174,7 @@ def _await_backlog(work: Work[RepointCommand], connected: StepResult) -> StepRes
         return connected
     with suppress(MysqlError):  # It is re-pointed in any case.
         for _ in polls(work.limits.connect_wait):
-            if not subtract_if_known(backlog, get_received(replica := work.read(), work.command.successor)):
+            if get_received(replica := work.read(), work.command.successor).has_reached(backlog):
                 return connected
             if not replica.replicating:
                 break
@@ -199,14 +193,14 @@ def _can_keep_applier(work: AnyWork, replica: Instance, source: InstanceKey, new
     if channel is None or not channel.gtid_positioning or not work.session.dialect.names_transactions:
         return False
     backlog = get_unapplied(replica, source)
-    if backlog is None or not channel.is_applying or work.session.has_half_transaction():
+    if not backlog.is_known or not channel.is_applying or work.session.has_half_transaction():
         return False
     if not backlog:
         return channel.is_receiver_stopped
     if channel.sql_delay:  # A stop interrupts the delay.
         return False
     present = _read_other(work, new_source)
-    return present is not None and not subtract_if_known(backlog, get_executed(present))
+    return present is not None and present.executed_gtids.has_reached(backlog)
 
 
 def _end_blockers(work: AnyWork) -> None:
@@ -288,7 +282,7 @@ def _apply_relay_log(work: Work[RepointCommand], state: Instance, new_source: In
 
     def can_fetch_again(replica: Instance) -> bool:
         backlog, advances = get_unapplied(replica, source), replica.executed_gtid_set != state.executed_gtid_set
-        is_long = backlog is not None and backlog.count() >= MIN_LONG_BACKLOG
+        is_long = backlog.or_empty().count() >= MIN_LONG_BACKLOG
         return advances and is_long and sender is not None and sender.logs_what_it_replicates
 
     if not state.may_receive_from(source) and not has_applied_relay_log(state, source):
@@ -371,7 +365,7 @@ def _errant_gtids(work: Work[RepointCommand]) -> str:
         return ""
     # A co-primary has kept receiving, so it may have applied commits that still wait on the new primary.
     is_receiving = state.may_receive_from(present.key)
-    return str(without_writer(extra.transactions, present) if is_receiving else extra.transactions)
+    return str(extra.transactions.without_writer(present) if is_receiving else extra.transactions)
 
 
 def _place(work: Work[RepointCommand]) -> None:

@@ -9,7 +9,6 @@ from typing import Final
 
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.operations import StartReplica, StartRescue, StopReplica, Threads
-from services.recovery.core.model.servers.positions import get_executed, subtract, subtract_if_known, union
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.rescue import RescueCommand
 from services.recovery.execute.applier import unblock_applier
@@ -31,11 +30,11 @@ _TLS_FAILED: Final = 2026
 
 def rescue(work: Work[RescueCommand]) -> StepResult:
     """Start the temporary channel, and wait until the replica has executed the offer; only its GTIDs prove that."""
-    command, offer, before, retry = work.command, work.command.offer, get_executed(work.instance), work.session.retry
+    command, offer, before, retry = work.command, work.command.offer, work.instance.executed_gtids, work.session.retry
     assert retry is not None
     assert offer is not None
-    assert before is not None
-    began_s, target = monotonic_s(), union(before, type(before).parse(offer.gtid_set))
+    began_s, target = monotonic_s(), before | work.instance.gtids_in(offer.gtid_set)
+    assert target.is_known
     *preparations, start = command.step.operations
     assert isinstance(start, StartRescue)
     channel = work.session.rescue_channel()  # It runs if this step is repeated after its start.
@@ -43,7 +42,7 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
         release_read_lock(work)
         work.send_all(preparations)
         state = work.read()
-        if get_executed(state) != before:  # MariaDB would apply a transaction a second time.
+        if state.executed_gtids != before:  # MariaDB would apply a transaction a second time.
             return work.failed("it has applied further transactions meanwhile", reading=state)
         work.send_all((altered(start, port=offer.port),), password=offer.password)
     progress = ProgressDeadline(math.inf, monotonic_s(), resets_on_progress=True)
@@ -52,9 +51,9 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
         work.guard.check_wait()
         work.session.wait_for_gtids(str(target), _WAIT_SLICE)
         channel, state = work.session.rescue_channel(), work.read()
-        left = subtract_if_known(target, get_executed(state))
+        left = target.without(state.executed_gtids)
         if not left:
-            count, elapsed_s = subtract(target, before).count(), monotonic_s() - began_s
+            count, elapsed_s = (target - before).count(), monotonic_s() - began_s
             return work.done(f"applied {count} transactions in {elapsed_s:.3f} s: {abbreviated(offer.gtid_set)}", state)
         work.session.progress = f"still to apply: {abbreviated(str(left))}"
         is_busy = bool(work.session.applier_activity())
@@ -85,7 +84,7 @@ def _why_stuck(channel: ReplicationChannel | None, left: GtidSet) -> str:
     """Return the error of a channel, unless it only has lost the agent after it had received everything."""
     if channel is None or channel.sql_errno or channel.is_applier_stopped:
         return thread_errors(channel)
-    is_received = not subtract(left, type(left).parse(channel.received_gtid_set))
+    is_received = GtidSet.recorded(channel.received_gtid_set).has_reached(left)
     return thread_errors(channel) if channel.io_errno and not is_received else ""
 
 

@@ -8,12 +8,12 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import Threads, find_started_threads
-from services.recovery.core.model.servers.positions import get_received, subtract_if_known
+from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult
 from services.recovery.execute.channels import thread_errors
-from services.shared.mysql.extra_transactions import Has, compare, without_writer
+from services.shared.mysql.extra_transactions import Has, compare
 from services.shared.mysql.gtid import GtidSet
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.instance import Instance
@@ -87,7 +87,7 @@ async def _await_transfer(
 
 def _has_received(replica: Instance, transactions: GtidSet, source: InstanceKey) -> bool:
     """Return whether a replica lacks none of these, except its own ones: its IO thread discards those."""
-    return not subtract_if_known(without_writer(transactions, replica), get_received(replica, source))
+    return not transactions.without_writer(replica).without(get_received(replica, source))
 
 
 def _errant(former: Instance, primary: Instance) -> str:

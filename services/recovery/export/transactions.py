@@ -17,7 +17,7 @@ from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.errors import AccessDenied, PrivilegeMissing
 from services.shared.mysql.extra_transactions import find_missing_by_writer, newest_by_server
-from services.shared.mysql.gtid import MysqlGtidSet, abbreviated
+from services.shared.mysql.gtid import GtidSet, MysqlGtidSet, abbreviated
 from services.shared.mysql.privileges import Task, grant_statement, required_privileges
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.key import InstanceKey
@@ -41,14 +41,14 @@ def connected(server: InstanceKey, settings: ConnectionSettings) -> Iterator[Mys
 class MysqlErrant:
     """Transactions of a MySQL server."""
 
-    gtids: MysqlGtidSet
+    gtids: GtidSet
 
     def __str__(self) -> str:
         return str(self.gtids)
 
     def __contains__(self, gtid: str) -> bool:
         source, *tag, number = gtid.split(":")  # `parse` would fill its cache with every GTID of the log.
-        return MysqlGtidSet({(source, "".join(tag)): ((int(number), int(number)),)}) <= self.gtids
+        return self.gtids.has_reached(MysqlGtidSet({(source, "".join(tag)): ((int(number), int(number)),)}))
 
     def begins_after(self, previous: str) -> bool:
         """Return whether none of them precedes a log file, given the GTIDs in its header."""
@@ -111,7 +111,7 @@ def mariadb_errant(state: str, server_id: int, other_state: str) -> MariadbErran
     return MariadbErrant(find_missing_by_writer(state, server_id, other_state))
 
 
-def _logged(server: MysqlConnection) -> MysqlGtidSet:
+def _logged(server: MysqlConnection) -> GtidSet:
     """Return the executed GTIDs, and those of commits that are logged and wait for an acknowledgement."""
     (state,), (executed,) = server.query_each(
         "SELECT @@GLOBAL.gtid_owned AS owned, @@server_uuid AS uuid, @@gtid_mode AS mode",

@@ -13,7 +13,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.servers.positions import get_executed, get_unapplied, subtract_if_known
+from services.recovery.core.model.servers.positions import get_unapplied
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -38,7 +38,7 @@ class ApplierSpeed:
     def estimate_apply_time(self, replica: Instance, source: InstanceKey) -> timedelta | None:
         """Record a lagging replica's reading, and return its catch-up time, or None if its rate is unknown."""
         backlog, earlier, read_time = get_unapplied(replica, source), self._earlier, replica.reading.last_seen_time
-        if backlog is None or read_time is None:
+        if not backlog.is_known or read_time is None:
             return None
         if not backlog:
             self._earlier = None
@@ -46,12 +46,8 @@ class ApplierSpeed:
         # A new candidate starts a new measurement. After that, the rate is measured over at least `_MIN_WINDOW`.
         if earlier is None or earlier.key != replica.key or earlier.reading.last_seen_time is None:
             self._earlier, self._per_s = replica, 0.0
-        elif (window := read_time - earlier.reading.last_seen_time) >= _MIN_WINDOW and (
-            applied := get_executed(replica)
-        ):
-            self._earlier, self._per_s = (
-                replica,
-                subtract_if_known(applied, get_executed(earlier)).count() / window.total_seconds(),
-            )
+        elif (window := read_time - earlier.reading.last_seen_time) >= _MIN_WINDOW and replica.executed_gtids:
+            applied_count = replica.executed_gtids.without(earlier.executed_gtids).count()
+            self._earlier, self._per_s = replica, applied_count / window.total_seconds()
         # The limit keeps a very slow applier from overflowing `timedelta`.
         return timedelta(seconds=min(backlog.count() / self._per_s, 1e9)) if self._per_s else None

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -83,12 +82,10 @@ class ClusterHistory:
         """Return the transactions per second since the baseline. A promotion keeps the count, so it needs no reset."""
         if primary is None or not primary.responds or primary.allows_anonymous:
             return None
-        if primary.flavor is None or (read_time := primary.reading.last_seen_time) is None:
+        read_time, served_gtids = primary.reading.last_seen_time, primary.gtids_in(primary.served_gtid_set)
+        if read_time is None or not served_gtids.is_known:
             return None
-        try:
-            count = parse_gtid_set(primary.flavor, primary.served_gtid_set).count()
-        except ValueError:  # A chart must not cost the verdict of a server that sends nonsense.
-            return None
+        count = served_gtids.count()
         if self._last_reading is None or _to_minute(self._last_reading[0]) < _to_minute(read_time):
             self._baseline = self._last_reading or (read_time, count)
         self._last_reading = read_time, count

@@ -111,7 +111,7 @@ def commit_times(event: bytes) -> tuple[int, int]:
     return int.from_bytes(event[68:75], "little") if has_both else logged_us, logged_us
 
 
-def earlier_gtids(kind: int, body: bytes) -> GtidSet:
+def earlier_gtids(kind: int, body: bytes) -> MysqlGtidSet | MariadbGtidSet:
     """Return the transactions of all earlier files, from `PREVIOUS_GTIDS` or `GTID_LIST` at the start of a file."""
     fields = io.BytesIO(body)
     if kind == Kind.GTID_LIST:

@@ -6,15 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NoReturn
 
-from services.shared.mysql.gtid import (
-    GtidFormatError,
-    GtidSet,
-    MariadbGtidSet,
-    MysqlGtidSet,
-    abbreviated,
-    difference,
-    parse_gtid_set,
-)
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated, find_missing
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
 
@@ -58,16 +50,15 @@ def compare(server: Instance, other: Instance) -> Comparison:
 
     If it allows anonymous transactions, `Has` is a lower bound, and the result is never `Same`.
     """
-    mine, theirs = _executed(server), _executed(other)
-    if isinstance(mine, MysqlGtidSet) and isinstance(theirs, MysqlGtidSet):
-        if extra := mine.subtract(theirs):
-            return Has(extra)
-        return Unknown(f"{server.key} may have transactions without a GTID") if server.allows_anonymous else Same()
-    if isinstance(mine, MariadbGtidSet) and isinstance(theirs, MariadbGtidSet):
+    if unread := [one for one in (server, other) if not one.executed_gtids.is_known]:
+        return Unknown(f"the GTIDs of {unread[0].key} could not be read")
+    if server.flavor is not other.flavor:
+        return Unknown(f"{server.key} and {other.key} have GTIDs of different flavors")
+    if server.flavor is Flavor.MARIADB:
         return _compare_positions(server, other)
-    if mine is None or theirs is None:
-        return Unknown(f"the GTIDs of {server.key if mine is None else other.key} could not be read")
-    return Unknown(f"{server.key} and {other.key} have GTIDs of different flavors")
+    if extra := server.executed_gtids - other.executed_gtids:
+        return Has(extra)
+    return Unknown(f"{server.key} may have transactions without a GTID") if server.allows_anonymous else Same()
 
 
 def logged_alone(server: Instance, others: Sequence[Instance]) -> str:
@@ -109,9 +100,7 @@ def why_cannot_catch_up(server: Instance, primary: Instance) -> str:
     """Return why replication from a primary cannot give a server what it lacks, so that it needs a copy; else empty."""
     if own := lost_own(server, primary):
         return f"{server.key} has lost its own {own}, and would skip them"
-    lacks, has = _parsed(primary.flavor, primary.purged_gtid_set) if primary.flavor else None, _executed(server)
-    if lacks is not None and has is not None and type(has) is type(lacks):
-        lacks = lacks.subtract(has)  # type: ignore[arg-type]  # Both have one flavor.
+    lacks = primary.purged_gtids.without(server.executed_gtids).or_empty()
     return f"{primary.key} has purged {lacks}, which {server.key} lacks" if lacks else ""
 
 
@@ -124,14 +113,10 @@ def never_sent(replica: Instance, source: Instance) -> str:
     if not source.purged_gtid_set or {replica.flavor, source.flavor} != {Flavor.MYSQL}:
         return ""
     sets = [replica.executed_gtid_set, *(channel.received_gtid_set for channel in replica.channels)]
-    try:
-        if not (lacks := difference(Flavor.MYSQL, source.purged_gtid_set, *sets)):
-            return ""
-        logged = MysqlGtidSet.parse(source.executed_gtid_set) - MysqlGtidSet.parse(source.purged_gtid_set)
-        sent = logged.without_uuids([replica.server_uuid])
-        return abbreviated(lacks) if any(sent & MysqlGtidSet.parse(gtids) for gtids in sets) else ""
-    except GtidFormatError:
+    if not (lacks := find_missing(Flavor.MYSQL, source.purged_gtid_set, *sets).or_empty()):
         return ""
+    sent = (source.executed_gtids - source.purged_gtids).without_writer(replica)
+    return abbreviated(str(lacks)) if any((sent & replica.gtids_in(gtids)).or_empty() for gtids in sets) else ""
 
 
 def lost_own(server: Instance, primary: Instance) -> str:
@@ -142,9 +127,8 @@ def lost_own(server: Instance, primary: Instance) -> str:
     """
     if server.flavor is Flavor.MYSQL and server.server_uuid.lower() not in primary.executed_gtid_set.lower():
         return ""  # Nearly always, and neither set needs to be parsed.
-    has, upstream = _executed(server), _executed(primary)
-    if isinstance(has, MysqlGtidSet) and isinstance(upstream, MysqlGtidSet):
-        return str(upstream.only_uuids([server.server_uuid]) - has)
+    if (lost := primary.executed_gtids.only_uuids([server.server_uuid]) - server.executed_gtids).is_known:
+        return str(lost)
     if server.mariadb_gtid_state is None:
         return ""
     position, known = newest_by_server(server.executed_gtid_set), _newest_known(primary)
@@ -319,13 +303,6 @@ def would_skip(server: Instance, primary: Instance, former: Instance, promoted_s
     )
 
 
-def without_writer(transactions: GtidSet, server: Instance) -> GtidSet:
-    """Return the transactions that a server has not written itself."""
-    if isinstance(transactions, MariadbGtidSet):
-        return transactions.without_servers([server.server_id])
-    return transactions.without_uuids([server.server_uuid])
-
-
 def written_past(server: Instance, source: Instance) -> str:
     """Return the newest transactions of a source that a detached MariaDB server lacks, and has passed by own writes.
 
@@ -356,27 +333,3 @@ def _last_in_order(origin: _Origin, promoted: Mapping[_Origin, int], early: Mapp
     others = (other for other in (*promoted, *early) if other[0] == origin[0] and other != origin)
     is_only_writer = all(promoted.get(other) == early.get(other) for other in others)
     return max(promoted[origin], early.get(origin, 0) if is_only_writer else 0)
-
-
-def _executed(instance: Instance) -> GtidSet | None:
-    """Return the last known executed GTID set of an instance; None = never read, or an unknown format."""
-    if instance.flavor is None or (not instance.executed_gtid_set and instance.reading.last_seen_time is None):
-        return None
-    return _parsed(instance.flavor, instance.executed_gtid_set)
-
-
-def _parsed(flavor: Flavor, text: str) -> GtidSet | None:
-    try:
-        return parse_gtid_set(flavor, text)
-    except GtidFormatError:
-        return None
-
-
-def is_within(transactions: GtidSet, recorded: str) -> bool:
-    """Return whether a recorded set has all these transactions; False if it cannot be parsed, as a shortened one."""
-    try:
-        if isinstance(transactions, MariadbGtidSet):
-            return not transactions.subtract(MariadbGtidSet.parse(recorded))
-        return not transactions.subtract(MysqlGtidSet.parse(recorded))
-    except GtidFormatError:
-        return False

@@ -1,4 +1,4 @@
-"""GTID sets of MySQL and MariaDB, as immutable values of two incompatible types.
+"""GTID sets as immutable values: those of MySQL, those of MariaDB, and unknown ones.
 
 Unknown formats are refused, never guessed: a misread set could wrongly show that nothing was lost.
 """
@@ -8,7 +8,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache, reduce, wraps
-from typing import Any, Final, Generic, Self, TypeVar
+from operator import sub
+from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from services.shared.mysql.gtid_intervals import GtidFormatError as GtidFormatError
 from services.shared.mysql.gtid_intervals import (
@@ -39,8 +40,143 @@ _CUT: Final = "…"
 _POSITION: Final = re.compile(r"([0-9]{1,10})-([0-9]{1,10})-([0-9]{1,20})(?:-([0-9]{1,20}))?")
 
 
-class MixedGtidFlavors(TypeError):
-    """GTID sets of MySQL and MariaDB cannot be compared."""
+class Writer(Protocol):
+    """A server as GTIDs name it: by its UUID on MySQL, and by its server ID on MariaDB."""
+
+    @property
+    def server_uuid(self) -> str: ...
+    @property
+    def server_id(self) -> int: ...
+
+
+class GtidSet:
+    """A set of transactions, which may be unknown: never read, unparsable, or computed from sets of both flavors.
+
+    `|`, `-` and `&` give an unknown set unless both sets are known and of one flavor. An unknown set is true, because
+    it may have transactions. So `not wanted - executed` holds only if nothing is missing, and needs no check before it.
+    `or_empty` asks the opposite: `(wanted - executed).or_empty()` is true only if something is certain to be missing.
+
+    A MariaDB position says nothing about content: `0-2-900` has passed `0-1-500` even if the server never got one
+    transaction of server 1. All arithmetic on it is by sequence number, so only `MysqlGtidSet` has `contains`. To prove
+    that a MariaDB server has a transaction, compare by writer with `extra_transactions.py`.
+
+    Attributes:
+        why_unknown: Empty for a known set.
+    """
+
+    __slots__ = ()
+    why_unknown = ""
+
+    @staticmethod
+    def of(flavor: Flavor | None, text: str) -> GtidSet:
+        """Return the set in a text; unknown if the flavor is unknown or the text is malformed."""
+        try:
+            return UNKNOWN_GTIDS if flavor is None else parse_gtid_set(flavor, text)
+        except GtidFormatError as error:
+            return _UnknownGtids(str(error))
+
+    @staticmethod
+    def recorded(*texts: str) -> GtidSet:
+        """Return the union of the sets in a record, which names no flavor; unknown if one of them was shortened."""
+        text = ",".join(filter(None, texts))
+        return GtidSet.of(Flavor.MYSQL if ":" in text else Flavor.MARIADB, text) if text else NO_GTIDS
+
+    @property
+    def is_known(self) -> bool:
+        return not self.why_unknown
+
+    def or_empty(self) -> GtidSet:
+        """Return the transactions that are certain to be in this set: none if it is unknown."""
+        return NO_GTIDS if self.why_unknown else self
+
+    def has_reached(self, other: GtidSet) -> bool:
+        """Return whether this set is known to be at or past another one. On MariaDB, that is no proof of content."""
+        return not other - self
+
+    def without(self, *others: GtidSet) -> GtidSet:
+        """Return the transactions that none of the others is known to have."""
+        return reduce(lambda rest, other: (rest - other)._or(rest), others, self)
+
+    def including(self, *others: GtidSet) -> GtidSet:
+        """Return this set, and what the others are known to have; a set of another flavor adds nothing."""
+        return reduce(lambda total, other: (total | other)._or(total), others, self)
+
+    def __or__(self, other: GtidSet) -> GtidSet:
+        return self._combine(other, lambda left, right: left._union(right))
+
+    def __sub__(self, other: GtidSet) -> GtidSet:
+        return self._combine(other, _GtidMap._subtract)
+
+    def __and__(self, other: GtidSet) -> GtidSet:
+        return self._combine(other, _GtidMap._intersect)
+
+    def _or(self, fallback: GtidSet) -> GtidSet:
+        return fallback if self.why_unknown else self
+
+    def _combine(self, other: GtidSet, operation: Callable[[_GtidMap[Any], _GtidMap[Any]], GtidSet]) -> GtidSet:
+        if not isinstance(self, _GtidMap):
+            return self
+        if not isinstance(other, _GtidMap):
+            return other
+        left = other._with({}) if self is NO_GTIDS else self
+        right = self._with({}) if other is NO_GTIDS else other
+        return operation(left, right) if type(left) is type(right) else _MIXED
+
+    def count(self) -> int:
+        """Return the number of transactions, or raise `GtidFormatError`: an unknown set has no number, not even 0."""
+        raise GtidFormatError(self.why_unknown)
+
+    def without_writer(self, server: Writer) -> GtidSet:
+        """Return the transactions that a server has not written; MariaDB shows only the last writer of a domain."""
+        return self.without_writers([server.server_uuid], [server.server_id])
+
+    def without_writers(self, uuids: Iterable[str], server_ids: Iterable[int]) -> GtidSet:
+        """Return `without_writer` for several servers."""
+        return self
+
+    def only_uuids(self, uuids: Iterable[str]) -> GtidSet:
+        """Return only the transactions of these MySQL servers; unknown for a set of MariaDB."""
+        return UNKNOWN_GTIDS
+
+    def without_uuids(self, uuids: Iterable[str]) -> GtidSet:
+        """Return the set without the transactions of these MySQL servers; unknown for a set of MariaDB."""
+        return UNKNOWN_GTIDS
+
+    def only_domains(self, domains: Iterable[int | None]) -> GtidSet:
+        """Return only the transactions of these MariaDB domains; unknown for a set of MySQL."""
+        return UNKNOWN_GTIDS
+
+    def uuids(self) -> frozenset[str]:
+        """Return the MySQL server UUIDs that are known to be in the set, in lower case."""
+        return frozenset()
+
+    def domains(self) -> frozenset[int]:
+        """Return the MariaDB domains that are known to be in the set."""
+        return frozenset()
+
+    def parted_domains(self, other: GtidSet) -> frozenset[int]:
+        """Return the domains in which both sets end with the same sequence number from different servers: a fork."""
+        return frozenset()
+
+
+class _UnknownGtids(GtidSet):
+    """All unknown sets are equal, so that values which hold one can be compared. No parser accepts their text."""
+
+    def __init__(self, why: str) -> None:
+        self.why_unknown = why
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _UnknownGtids)
+
+    def __hash__(self) -> int:
+        return 0
+
+    def __repr__(self) -> str:
+        return "an unknown set"
+
+
+UNKNOWN_GTIDS: Final[GtidSet] = _UnknownGtids("it was not read")
+_MIXED: Final = _UnknownGtids("GTIDs of MySQL and MariaDB cannot be compared")
 
 
 Key = TypeVar("Key", str, int, tuple[str, str])
@@ -69,7 +205,7 @@ def _remembered(operation: Callable[[Set, Set], Set]) -> Callable[[Set, Set], Se
     return remembering
 
 
-class _GtidMap(Generic[Key]):
+class _GtidMap(GtidSet, Generic[Key]):
     """Transaction numbers as intervals, by their origin; the common part of both flavors.
 
     A member is either parsed intervals or the unparsed text of one server: two long sets have almost the same members,
@@ -91,18 +227,13 @@ class _GtidMap(Generic[Key]):
         members = self._members
         return len(members) > _MANY or any(len(member) > _MANY for member in members.values())
 
-    def _operand(self, other: object) -> Self:
-        if not isinstance(other, type(self)):
-            raise MixedGtidFlavors(f"{type(self).__name__} cannot be compared with {type(other).__name__}")
-        return other
-
-    def union(self, other: Self) -> Self:
+    def _union(self, other: Self) -> Self:
         """Return the transactions that are in either set."""
         raise NotImplementedError
 
     def _merged(self, other: Self) -> Mapping[Key, Intervals | str]:
         """Return the members of both sets; the members of this set itself if the other one adds nothing."""
-        mine, theirs = self._members, self._operand(other)._members
+        mine, theirs = self._members, other._members
         if mine is theirs:
             return mine
         more: dict[Key, Intervals | str] = {}
@@ -115,9 +246,9 @@ class _GtidMap(Generic[Key]):
         return {**mine, **more} if more else mine
 
     @_remembered
-    def subtract(self, other: Self) -> Self:
+    def _subtract(self, other: Self) -> Self:
         """Return the transactions of this set that the other one lacks."""
-        theirs = self._operand(other)._members
+        theirs = other._members
         if not theirs:
             return self
         rest = {
@@ -127,9 +258,9 @@ class _GtidMap(Generic[Key]):
         }
         return self._with(rest)
 
-    def intersect(self, other: Self) -> Self:
+    def _intersect(self, other: Self) -> Self:
         """Return the transactions that are in both sets."""
-        theirs = self._operand(other)._members
+        theirs = other._members
         common = {
             key: mine if theirs[key] == mine else intersect(spans_of(mine), spans_of(theirs[key]))
             for key, mine in self._members.items()
@@ -137,17 +268,14 @@ class _GtidMap(Generic[Key]):
         }
         return self._with(common)
 
-    def issubset(self, other: Self) -> bool:
-        """Return whether the other set has every transaction of this one."""
-        theirs = self._operand(other)._members
+    def has_reached(self, other: GtidSet) -> bool:
+        if not isinstance(other, type(self)):
+            return super().has_reached(other)
+        mine = self._members  # Unlike a subtraction, this stops at the first difference, and builds no set.
         return all(
-            key in theirs and (theirs[key] == mine or is_subset(spans_of(mine), spans_of(theirs[key])))
-            for key, mine in self._members.items()
+            key in mine and (mine[key] == theirs or is_subset(spans_of(theirs), spans_of(mine[key])))
+            for key, theirs in other._members.items()
         )
-
-    def contains(self, other: Self) -> bool:
-        """Return whether this set has every transaction of the other one."""
-        return self._operand(other).issubset(self)
 
     def count(self) -> int:
         """Return the number of transactions (MariaDB: of sequence numbers, an upper bound)."""
@@ -155,18 +283,6 @@ class _GtidMap(Generic[Key]):
 
     def __bool__(self) -> bool:
         return bool(self._members)
-
-    def __or__(self, other: Self) -> Self:
-        return self.union(other)
-
-    def __sub__(self, other: Self) -> Self:
-        return self.subtract(other)
-
-    def __and__(self, other: Self) -> Self:
-        return self.intersect(other)
-
-    def __le__(self, other: Self) -> bool:
-        return self.issubset(other)
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, type(self)) or self._members.keys() != other._members.keys():
@@ -180,13 +296,44 @@ class _GtidMap(Generic[Key]):
     def __repr__(self) -> str:
         return f"{type(self).__name__}.parse({str(self)!r})"
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> str | tuple[Any, ...]:
         return (type(self).parse, (str(self),))
 
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse a text from a server; see the subclass."""
         raise NotImplementedError
+
+
+class _NoGtids(_GtidMap[int]):
+    """The empty set of both flavors."""
+
+    def _with(self, members: Mapping[int, Intervals | str]) -> Self:
+        return self
+
+    def _union(self, other: Self) -> Self:
+        return self
+
+    def only_uuids(self, uuids: Iterable[str]) -> Self:
+        return self
+
+    def without_uuids(self, uuids: Iterable[str]) -> Self:
+        return self
+
+    def only_domains(self, domains: Iterable[int | None]) -> Self:
+        return self
+
+    def __repr__(self) -> str:
+        return "NO_GTIDS"
+
+    def __str__(self) -> str:
+        return ""
+
+    def __reduce__(self) -> str:
+        return "NO_GTIDS"
+
+
+NO_GTIDS: Final[GtidSet] = _NoGtids({})
 
 
 class MysqlGtidSet(_GtidMap[tuple[str, str]]):
@@ -228,10 +375,16 @@ class MysqlGtidSet(_GtidMap[tuple[str, str]]):
         return type(self)(members)
 
     @_remembered
-    def union(self, other: Self) -> Self:
+    def _union(self, other: Self) -> Self:
         """Return the transactions that are in either set."""
+        if not self._members:  # The same object, so that the results that are cached for it are found.
+            return other
         merged = self._merged(other)
         return self if merged is self._members else type(self)(merged)
+
+    def contains(self, other: GtidSet) -> bool:
+        """Return whether this set is known to have every transaction of the other one."""
+        return self.has_reached(other)
 
     def each(self) -> Iterator[str]:
         """Yield every transaction in the order of the set: `uuid:7`, or tagged `uuid:tag:7`."""
@@ -247,6 +400,9 @@ class MysqlGtidSet(_GtidMap[tuple[str, str]]):
     def uuids(self) -> frozenset[str]:
         """Return the server UUIDs in the set, in lower case."""
         return frozenset(uuid for uuid, _ in self._members)
+
+    def without_writers(self, uuids: Iterable[str], server_ids: Iterable[int]) -> Self:
+        return self.without_uuids(uuids)
 
     def without_uuids(self, uuids: Iterable[str]) -> Self:
         """Return the set without the transactions of these servers, tagged or not."""
@@ -282,6 +438,7 @@ class MysqlGtidSet(_GtidMap[tuple[str, str]]):
 
 
 _SETS: Final = RecentTexts[Any](100_000_000, per_character=4, max_entries=5_000)
+_POSITIONS: Final = RecentTexts[Any](4_000_000, per_character=30, max_entries=1_000)
 
 
 class MariadbGtidSet(_GtidMap[int]):
@@ -313,10 +470,13 @@ class MariadbGtidSet(_GtidMap[int]):
         Raises:
             GtidFormatError: The form is not `domain-server-sequence`, a number is out of range, or there are too many.
         """
-        if text.count(",") >= _MAX_POSITIONS:  # Each is united with all before it.
-            raise GtidFormatError(f"more than {_MAX_POSITIONS} positions")
-        positions = [cls._position(part) for part in "".join(text.split()).split(",") if part]
-        return reduce(cls.union, positions) if positions else cls({}, {})
+        known: Self | None = _POSITIONS.get(text)
+        if known is None:
+            if text.count(",") >= _MAX_POSITIONS:  # Each is united with all before it.
+                raise GtidFormatError(f"more than {_MAX_POSITIONS} positions")
+            positions = [cls._position(part) for part in "".join(text.split()).split(",") if part]
+            _POSITIONS.put(text, known := reduce(cls._union, positions) if positions else cls({}, {}))
+        return known
 
     @classmethod
     @lru_cache(maxsize=1024)
@@ -335,7 +495,7 @@ class MariadbGtidSet(_GtidMap[int]):
     def _with(self, members: Mapping[int, Intervals | str]) -> Self:
         return type(self)(members, self._servers)
 
-    def union(self, other: Self) -> Self:
+    def _union(self, other: Self) -> Self:
         """Return the transactions of either set; a domain gets the server id of the newer one, or the smaller id."""
         merged = self._merged(other)
         servers: dict[int, int] = {}
@@ -348,12 +508,11 @@ class MariadbGtidSet(_GtidMap[int]):
     def domains(self) -> frozenset[int]:
         return frozenset(self._members)
 
-    def without_domains(self, domains: Iterable[int]) -> Self:
-        """Return the set without the transactions of some domains."""
-        dropped = set(domains)
-        return self._with({domain: intervals for domain, intervals in self._members.items() if domain not in dropped})
+    def only_domains(self, domains: Iterable[int | None]) -> Self:
+        kept = set(domains)
+        return self._with({domain: intervals for domain, intervals in self._members.items() if domain in kept})
 
-    def without_servers(self, server_ids: Iterable[int]) -> Self:
+    def without_writers(self, uuids: Iterable[str], server_ids: Iterable[int]) -> Self:
         """Return the set without the domains whose newest transaction one of these servers wrote."""
         dropped = set(server_ids)
         kept = {
@@ -361,8 +520,9 @@ class MariadbGtidSet(_GtidMap[int]):
         }
         return type(self)(kept, self._servers)
 
-    def parted_domains(self, other: Self) -> frozenset[int]:
-        """Return the domains in which both sets end with the same sequence number from different servers: a fork."""
+    def parted_domains(self, other: GtidSet) -> frozenset[int]:
+        if not isinstance(other, MariadbGtidSet):
+            return frozenset()
         return frozenset(
             domain
             for domain, intervals in self._members.items()
@@ -381,23 +541,23 @@ class MariadbGtidSet(_GtidMap[int]):
         )  # fmt: skip
 
 
-GtidSet = MysqlGtidSet | MariadbGtidSet
-
-
 def parse_gtid_set(flavor: Flavor, text: str) -> GtidSet:
     """Parse a GTID set of the given flavor, or raise `GtidFormatError`."""
     return MysqlGtidSet.parse(text) if flavor is Flavor.MYSQL else MariadbGtidSet.parse(text)
 
 
-def difference(flavor: Flavor | None, gtid_set: str, *others: str) -> str:
-    """Return the transactions of a set that none of the others has, as canonical text; or raise `GtidFormatError`."""
+def find_missing(flavor: Flavor | None, gtid_set: str, *others: str) -> GtidSet:
+    """Return the transactions of a set that none of the others has. At rest the texts are equal, and none is parsed."""
     if not gtid_set or gtid_set in others:
-        return ""
-    kind: type[_GtidMap[Any]] = MariadbGtidSet if flavor is Flavor.MARIADB else MysqlGtidSet
-    rest = kind.parse(gtid_set)
-    for other in others:
-        rest = rest.subtract(kind.parse(other))
-    return str(rest)
+        return NO_GTIDS
+    return reduce(sub, (GtidSet.of(flavor or Flavor.MYSQL, text) for text in (gtid_set, *others)))
+
+
+def difference(flavor: Flavor | None, gtid_set: str, *others: str) -> str:
+    """Return `find_missing` as canonical text, or raise `GtidFormatError`."""
+    if (missing := find_missing(flavor, gtid_set, *others)).why_unknown:
+        raise GtidFormatError(missing.why_unknown)
+    return str(missing)
 
 
 def abbreviated(gtid_set: str, longest: int = MAX_TEXT) -> str:

@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.mysql.dialect import flavor_of
-from services.shared.mysql.gtid import GtidFormatError, parse_gtid_set
+from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.convert import flavor_from_proto, flavor_to_proto, key_from_proto, snapshot_from_proto
 from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.server import Flavor
@@ -241,7 +241,5 @@ def _wrong_sets(instance: pb.Instance, path: Path) -> Iterator[tuple[Path, str]]
     for number, channel in enumerate(instance.channels):
         texts.append(((*path, "channels", number, "received_gtid_set"), channel.received_gtid_set))
     for place, text in texts:
-        try:
-            parse_gtid_set(flavor, text)
-        except GtidFormatError as error:
+        if error := GtidSet.of(flavor, text).why_unknown:
             yield place, f"{error}; expected a GTID set of {flavor.value}"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from services.shared.mysql.gtid import GtidFormatError, difference
+from services.shared.mysql.gtid import find_missing
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -68,7 +68,4 @@ def _has_applied_all(replica: Instance, channel: ReplicationChannel) -> bool:
         return True
     if not (channel.gtid_positioning and channel.received_gtid_set):
         return False
-    try:
-        return not difference(replica.flavor, channel.received_gtid_set, replica.executed_gtid_set)
-    except GtidFormatError:
-        return False
+    return not find_missing(replica.flavor, channel.received_gtid_set, replica.executed_gtid_set)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import astuple
 
 from services.shared.mysql.extra_transactions import newest_by_server
-from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.topology.channel import ReplicationChannel, ReplicationFilters, Upstream
 from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import TopologySnapshot
@@ -144,16 +144,12 @@ def _lacking_start(channel: ReplicationChannel, server: Instance, member: Instan
             for (domain, writer), last in newest_by_server(state.replica_position).items()
             if domain not in known and writer == channel.source_server_id
         )
-    try:
-        start = MysqlGtidSet.parse(server.purged_gtid_set).only_uuids([channel.source_uuid])
-        return "" if start.intersect(MysqlGtidSet.parse(member.executed_gtid_set)) else str(start)
-    except GtidFormatError:
-        return ""
+    start = server.purged_gtids.only_uuids([channel.source_uuid])
+    return "" if start & member.gtids_in(member.executed_gtid_set) else str(start)
 
 
 def written_by(members: Collection[Instance], transactions: GtidSet) -> GtidSet:
     """Return the transactions that members wrote themselves, without imported ones; on MariaDB, their domains."""
     if isinstance(transactions, MariadbGtidSet):
-        imported = transactions.without_servers(member.server_id for member in members)
-        return transactions.without_domains(imported.domains())
+        return transactions - transactions.without_writers((), (member.server_id for member in members))
     return transactions.only_uuids(member.server_uuid for member in members)

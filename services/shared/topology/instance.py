@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec import field
 
+from services.shared.mysql.gtid import UNKNOWN_GTIDS, GtidSet
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ReplicationFilters
 from services.shared.topology.drift import Drift
 from services.shared.topology.key import InstanceKey
@@ -293,6 +294,24 @@ class Instance(Value, frozen=True):
     def allows_anonymous(self) -> bool:
         """Whether its `gtid_mode` permits transactions without a GTID, which its GTID sets do not show."""
         return self.gtid_mode.upper() not in ("", "ON")
+
+    def gtids_in(self, *texts: str) -> GtidSet:
+        """Return the union of some GTID sets in its flavor. A text is parsed when it is first needed, and cached."""
+        return GtidSet.of(self.flavor, ",".join(filter(None, texts)))
+
+    @property
+    def executed_gtids(self) -> GtidSet:
+        """Its last known executed set; unknown if it was never read."""
+        is_read = self.executed_gtid_set or self.reading.last_seen_time is not None
+        return GtidSet.of(self.flavor, self.executed_gtid_set) if is_read else UNKNOWN_GTIDS
+
+    @property
+    def purged_gtids(self) -> GtidSet:
+        return GtidSet.of(self.flavor, self.purged_gtid_set)
+
+    @property
+    def errant_gtids(self) -> GtidSet:
+        return GtidSet.of(self.flavor, self.errant_gtid_set)
 
     @property
     def served_gtid_set(self) -> str:

@@ -100,7 +100,7 @@ async def test_gtid_arithmetic_is_that_of_the_server(lab: Lab) -> None:
         )
         mine, theirs = MysqlGtidSet.parse(left), MysqlGtidSet.parse(right)
         assert mine - theirs == MysqlGtidSet.parse(row["rest"]), (left, right)
-        assert mine.issubset(theirs) == bool(row["is_subset"]), (left, right)
+        assert theirs.contains(mine) == bool(row["is_subset"]), (left, right)
     connection.quit()
 
 

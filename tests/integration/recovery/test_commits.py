@@ -18,7 +18,6 @@ from lab.eventually import eventually
 from lab.replication import executed_gtids, has_applied, replicate
 from services.recovery.core.model.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, render_sql
 from services.recovery.core.model.recovery import RecoveryOptions
-from services.recovery.core.model.servers.positions import get_executed
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.block import block_step
 from services.recovery.core.model.steps.catalogue import get_command_class
@@ -296,7 +295,7 @@ async def test_verification_times_the_transfer_that_commits_wait_for(flavor: Fla
         await insert(p, 1)
         await world.look()
         primary, replica = known(world, p), known(world, r1)
-        transactions = get_executed(primary)
+        transactions = primary.executed_gtids
         assert transactions
 
         async def transfer_time(timeout: timedelta | None = None) -> timedelta | None:

@@ -15,7 +15,6 @@ from lab.replication import is_replicating
 from services.ctl.certificates import Authority
 from services.recovery.core.model.operations import StopReplica, Threads, find_started_threads
 from services.recovery.core.model.recovery import RecoveryOptions
-from services.recovery.core.model.servers.positions import get_executed
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.model.steps.repoint import BacklogResult, RepointCommand, repoint_step
 from services.shared.runtime.clock import utc_now
@@ -131,7 +130,7 @@ async def test_repoint_reports_a_backlog_that_has_not_arrived(lab: Lab, flavor: 
     try:
         servers = (await snapshot_of(executor, tuple(fleet))).instances
         step = repoint_step(servers[key_of(r2)], key_of(p), key_of(r1), successor=key_of(r1))
-        recovery, backlog = replace(RECOVERY, failed=key_of(p), successor=key_of(r1)), get_executed(servers[key_of(p)])
+        recovery, backlog = replace(RECOVERY, failed=key_of(p), successor=key_of(r1)), servers[key_of(p)].executed_gtids
 
         async def is_behind(number: int) -> bool:
             command = RepointCommand(replace(step, number=number), recovery, servers[key_of(r2)], backlog=backlog)

@@ -9,22 +9,23 @@ acknowledged. Transactions that no client saw committed are no loss and no risk:
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
 from services.shared.advice.advice import NO_ADVICE, Advice, StartServer, by_hand
-from services.shared.mysql.extra_transactions import Has, Unknown, is_within, newest_by_server, written_as_replica
-from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet, difference
+from services.shared.mysql.extra_transactions import Has, Unknown, newest_by_server, written_as_replica
+from services.shared.mysql.gtid import (
+    NO_GTIDS,
+    GtidSet,
+    find_missing,
+)
 from services.shared.topology.drift import drift_text, handling_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
-
-SetT = TypeVar("SetT", MysqlGtidSet, MariadbGtidSet)
 
 _MAX_GTID_TEXT: Final = 200
 """Maximum length of a GTID set in a sentence; the finding contains the full set."""
@@ -93,10 +94,8 @@ def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
 
 def _without(claim: Claim, found: str) -> Claim:
     """Return a claim without some of its lost transactions; unchanged if a set was shortened."""
-    for flavor in Flavor:
-        with suppress(GtidFormatError):
-            return replace(claim, lost=difference(flavor, claim.lost, found))
-    return claim
+    rest = NO_GTIDS if found == claim.lost else GtidSet.recorded(claim.lost) - GtidSet.recorded(found)
+    return replace(claim, lost=str(rest)) if rest.is_known else claim
 
 
 def _joined(*sets: str) -> str:
@@ -114,20 +113,20 @@ def lost_transactions(view: ClusterView) -> Iterator[Seen]:
             continue
         extra = Unknown("it is no longer monitored") if former is None else view.only_on(former)
         remaining = replace(claim, lost="") if former is not None and _has_arrived(claim, former, present) else claim
-        lost = _still_lost(remaining, extra.transactions if isinstance(extra, Has) else None, present)
+        lost = _still_lost(remaining, extra.transactions if isinstance(extra, Has) else NO_GTIDS, present)
         if lost:
             yield _describe_loss(former or Instance(claim.former), lost, present, claim.exported_by)
 
 
-def _still_lost(claim: Claim, only_there: GtidSet | None, present: Instance) -> GtidSet | None:
-    """Return the recorded or existing transactions of a former primary that the current one lacks; None = unknown."""
-    try:
-        if present.traits.has_gtid_positions:
-            # MariaDB GTIDs compare by sequence number only, so a higher position of the primary proves nothing.
-            return _missing(MariadbGtidSet, claim, only_there, "")
-        return _missing(MysqlGtidSet, claim, only_there, present.executed_gtid_set)
-    except GtidFormatError:
-        return only_there
+def _still_lost(claim: Claim, only_there: GtidSet, present: Instance) -> GtidSet:
+    """Return the recorded or existing transactions of a former primary that the current one is known to lack."""
+    lost = GtidSet.recorded(claim.lost)
+    # MariaDB GTIDs compare by sequence number only, so a higher position of the primary proves nothing.
+    if lost and not present.traits.has_gtid_positions:
+        lost -= GtidSet.recorded(present.executed_gtid_set)
+    if only_there:
+        lost |= only_there - GtidSet.recorded(claim.harmless)
+    return lost if lost.is_known else only_there
 
 
 def _has_arrived(claim: Claim, former: Instance, present: Instance) -> bool:
@@ -138,17 +137,11 @@ def _has_arrived(claim: Claim, former: Instance, present: Instance) -> bool:
     state = present.mariadb_gtid_state
     if state is None or former.key not in present.sources or former.setback is not None or claim.exported_by:
         return False
-    with suppress(GtidFormatError):
-        logged, lost = newest_by_server(state.binlog_state), newest_by_server(str(MariadbGtidSet.parse(claim.lost)))
-        return all(origin[1] == former.server_id and last <= logged.get(origin, 0) for origin, last in lost.items())
-    return False
-
-
-def _missing(kind: type[SetT], claim: Claim, only_there: GtidSet | None, present_has: str) -> SetT:
-    lost = kind.parse(claim.lost)
-    if lost:
-        lost = lost.subtract(kind.parse(present_has))
-    return lost.union(only_there.subtract(kind.parse(claim.harmless))) if isinstance(only_there, kind) else lost
+    logged, lost = newest_by_server(state.binlog_state), present.gtids_in(claim.lost)
+    return lost.is_known and all(
+        origin[1] == former.server_id and last <= logged.get(origin, 0)
+        for origin, last in newest_by_server(str(lost)).items()
+    )
 
 
 def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: str) -> Seen:
@@ -206,7 +199,8 @@ def unacknowledged_transactions(view: ClusterView) -> Iterator[Seen]:
         harmless = proven.get(server.server_uuid)
         if not harmless or server.takes_writes or server.setback is not None:
             continue
-        if isinstance(extra := view.only_on(server), Has) and is_within(extra.transactions, harmless):
+        extra = view.only_on(server)
+        if isinstance(extra, Has) and GtidSet.recorded(harmless).has_reached(extra.transactions):
             text = (
                 "it needs a rebuild: "
                 f"it has {_counted(extra.transactions)} that the primary lacks, "
@@ -273,10 +267,5 @@ def _errant_by_lineage(instance: Instance, view: ClusterView) -> str:
         return ""
     if not instance.traits.has_gtid_sets:
         return instance.errant_gtid_set
-    try:
-        errant = MysqlGtidSet.parse(instance.errant_gtid_set)
-        for ancestor in ancestors:
-            errant = errant.subtract(MysqlGtidSet.parse(ancestor.executed_gtid_set))
-    except GtidFormatError:
-        return ""
-    return str(errant.without_uuids(ancestor.server_uuid for ancestor in ancestors))
+    errant = find_missing(Flavor.MYSQL, instance.errant_gtid_set, *(above.executed_gtid_set for above in ancestors))
+    return str(errant.without_uuids(ancestor.server_uuid for ancestor in ancestors).or_empty())

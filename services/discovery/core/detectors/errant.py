@@ -16,14 +16,7 @@ from typing import Final
 
 from services.discovery.core.clusters.replication_graph import Graph
 from services.shared.mysql.extra_transactions import logged_alone
-from services.shared.mysql.gtid import (
-    GtidFormatError,
-    GtidSet,
-    MariadbGtidSet,
-    MixedGtidFlavors,
-    MysqlGtidSet,
-    parse_gtid_set,
-)
+from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -71,42 +64,21 @@ def find_errant_gtids(
     if any(replica.executed_gtid_set == source.executed_gtid_set for source in sources):
         return NOTHING_ERRANT
     trusted_origins = [*ancestors, replica] if co_primary else list(ancestors)
-    try:
-        replica_gtids = parse_gtid_set(flavor, replica.executed_gtid_set)
-        source_gtid_sets = [parse_gtid_set(flavor, source.served_gtid_set) for source in sources]
-    except GtidFormatError as error:
-        return ErrantGtids(unknown_reason=f"a GTID set cannot be parsed: {error}")
-    return ErrantGtids(str(_remove_explained_gtids(replica_gtids, trusted_origins, source_gtid_sets)))
+    errant = _without_trusted(replica.gtids_in(replica.executed_gtid_set), trusted_origins)
+    for source in sources:
+        errant -= source.gtids_in(source.served_gtid_set)
+    if errant.why_unknown:
+        return ErrantGtids(unknown_reason=f"a GTID set cannot be parsed: {errant.why_unknown}")
+    return ErrantGtids(str(errant))
 
 
-def _remove_explained_gtids(
-    replica_gtids: GtidSet, trusted_origins: Sequence[Instance], source_gtid_sets: Iterable[GtidSet]
-) -> GtidSet:
-    """Return the replica's GTIDs that no source has, and that no trusted server, its group or its upstream created."""
+def _without_trusted(gtids: GtidSet, trusted_origins: Sequence[Instance]) -> GtidSet:
+    """Return the GTIDs that no trusted server, its group or its upstream created."""
     upstreams = [channel for server in trusted_origins for channel in server.upstreams]
-    if isinstance(replica_gtids, MysqlGtidSet):
-        upstream_uuids = (channel.source_uuid for channel in upstreams)
-        group_uuids = (server.group.name.lower() for server in trusted_origins if server.group is not None)
-        remaining: GtidSet = replica_gtids.without_uuids(
-            (*(server.server_uuid for server in trusted_origins), *group_uuids, *upstream_uuids)
-        )
-    else:
-        remaining = replica_gtids.without_servers(
-            (*(server.server_id for server in trusted_origins), *(channel.source_server_id for channel in upstreams))
-        )
-    for source_gtids in source_gtid_sets:
-        remaining = _subtract_gtids(remaining, source_gtids)
-    return remaining
-
-
-def _subtract_gtids(left: GtidSet, right: GtidSet) -> GtidSet:
-    match left, right:
-        case MysqlGtidSet(), MysqlGtidSet():
-            return left.subtract(right)
-        case MariadbGtidSet(), MariadbGtidSet():
-            return left.subtract(right)
-        case _:
-            raise MixedGtidFlavors(f"{left!r} and {right!r}")
+    uuids = [server.server_uuid for server in trusted_origins] + [channel.source_uuid for channel in upstreams]
+    uuids += [server.group.name for server in trusted_origins if server.group is not None]
+    server_ids = [server.server_id for server in trusted_origins] + [channel.source_server_id for channel in upstreams]
+    return gtids.without_writers(uuids, server_ids)
 
 
 _NEVER_READ: Final = "never read: "

@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from services.shared.mysql.extra_transactions import lost_own, newest_by_server
-from services.shared.mysql.gtid import GtidFormatError, abbreviated, difference
+from services.shared.mysql.gtid import abbreviated, find_missing
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -55,11 +55,7 @@ class MissedTransactions:
             self.forget(replica.key)
         elif last is None or last.shortfall or now - last.time >= _INTERVAL:
             suspected = last.missed if last else ""
-            try:
-                missed = _find_missed(replica, source, suspected)
-            except GtidFormatError:
-                missed = ""
-            if missed is not None:
+            if (missed := _find_missed(replica, source, suspected)) is not None:
                 self._last[replica.key] = _Comparison(now, missed, _describe(missed) if missed and suspected else None)
 
     def forget(self, key: InstanceKey) -> None:
@@ -73,11 +69,11 @@ def _find_missed(replica: Instance, source: Instance, suspected: str) -> str | N
             return ""
         return (_written_by_twin(replica, source) or lost_own(replica, source)) if replica.replicating else None
     if suspected:
-        gone = difference(Flavor.MYSQL, suspected, source.executed_gtid_set)
-        return difference(Flavor.MYSQL, suspected, replica.executed_gtid_set, gone)
+        missing = find_missing(Flavor.MYSQL, suspected, replica.executed_gtid_set)
+        return str((missing & source.executed_gtids).or_empty())
     if not _has_passed(replica, source):
         return None
-    return difference(Flavor.MYSQL, source.executed_gtid_set, replica.executed_gtid_set)
+    return str(find_missing(Flavor.MYSQL, source.executed_gtid_set, replica.executed_gtid_set).or_empty())
 
 
 def _written_by_twin(replica: Instance, source: Instance) -> str:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from typing import Final
@@ -21,7 +20,7 @@ from services.discovery.core.probes.statements import select_dynamic
 from services.shared.mysql.binlog import EVENTS_UP_TO_FIRST_GTID, first_listed_gtid, listed_earlier_gtids
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.extra_transactions import applied_position, newest_by_server
-from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, difference
+from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, difference, find_missing
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import has_restarted
@@ -119,12 +118,8 @@ def select_after_reset(dialect: Dialect, old: Instance, new: Instance, *, has_po
         return {}
     if has_position:
         return {"dynamic": select_dynamic(dialect)} if _has_log_gone_back(old, new) else {}
-    with suppress(GtidFormatError):
-        if old.executed_gtid_set != new.executed_gtid_set and difference(
-            new.flavor, old.executed_gtid_set, new.executed_gtid_set
-        ):
-            return {"binary_log": dialect.show_binary_log_status}
-    return {}
+    has_lost = find_missing(new.flavor, old.executed_gtid_set, new.executed_gtid_set).or_empty()
+    return {"binary_log": dialect.show_binary_log_status} if has_lost else {}
 
 
 def may_have_lost_transactions(old: Instance, new: Instance) -> bool:

@@ -24,7 +24,7 @@ from services.discovery.core.probes.profile import (
     Profile,
 )
 from services.shared.mysql.dialect import SYSTEM_DATABASES, literal
-from services.shared.mysql.gtid import GtidFormatError, difference
+from services.shared.mysql.gtid import find_missing
 from services.shared.registry.items import moment
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -255,10 +255,7 @@ def _has_applied(replica: Instance, replica_gtids: str, gtid_set: str) -> bool:
     """Return whether a replica has executed `gtid_set`. If it allows anonymous transactions, it must have no lag."""
     if replica.allows_anonymous:
         return all(channel.lag == timedelta() for channel in replica.channels)
-    try:
-        return not difference(replica.flavor, gtid_set, replica_gtids)
-    except GtidFormatError:
-        return False
+    return not find_missing(replica.flavor, gtid_set, replica_gtids)
 
 
 def _check_certificate(profile: Profile, now: datetime) -> Iterator[Shortfall]:

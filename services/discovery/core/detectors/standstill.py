@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.discovery.core.detectors.missed_transactions import MissedTransactions
-from services.shared.mysql.gtid import GtidFormatError, difference
+from services.shared.mysql.gtid import find_missing
 from services.shared.topology.channel import REASONABLE_LAG, BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -76,10 +76,7 @@ def _is_behind(replica: Instance, position: BinlogPosition | None, source: Insta
         return False
     if source.allows_anonymous or source.flavor is not replica.flavor:
         return True
-    try:
-        return bool(difference(source.flavor, source.served_gtid_set, replica.executed_gtid_set))
-    except GtidFormatError:
-        return False
+    return bool(find_missing(source.flavor, source.served_gtid_set, replica.executed_gtid_set).or_empty())
 
 
 def _is_unexplained(previous: Instance, replica: Instance, source: Instance) -> bool:

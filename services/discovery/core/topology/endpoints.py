@@ -9,12 +9,11 @@ time. MariaDB has no server UUID, so there the process itself must be identified
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final
 
 from services.discovery.core.model import ProbeResult
-from services.shared.mysql.gtid import GtidFormatError, difference
+from services.shared.mysql.gtid import find_missing
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_readings, started_after_reading
@@ -299,6 +298,5 @@ def is_overtaken(stored: Instance, result: ProbeResult) -> bool:
     if not stored.other_endpoints or seen_time is None or seen_time <= result.finish_time - result.latency:
         return False
     if isinstance(probed, Instance) and probed.server_uuid == stored.server_uuid:
-        with suppress(GtidFormatError):
-            return bool(difference(probed.flavor, stored.executed_gtid_set, probed.executed_gtid_set))
+        return bool(find_missing(probed.flavor, stored.executed_gtid_set, probed.executed_gtid_set).or_empty())
     return False

@@ -33,7 +33,6 @@ from services.recovery.core.model.operations import (
     WaitForBatch,
 )
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.servers.positions import get_executed, subtract, try_parse_gtids
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.model.steps.preflight import BacklogCommand, DiskResult
@@ -107,12 +106,11 @@ def _apply_batch(run: Run) -> Procedure[bool]:
     freed_bytes = yield from _purge(run, measured)
     count = count_batch_files(measured.backlog, measured.disk.free_bytes + freed_bytes)
     end = measured.backlog[count].earlier_gtids
-    if not count or end is None or (gtids := try_parse_gtids(run.subject.flavor, end)) is None:
+    if not count or end is None or not (gtids := run.subject.gtids_in(end)).is_known:
         return False
     yield from execute_or_abort(_batch_step(run, measured.backlog[:count], gtids))
     yield from execute_or_abort(Step(0, StepKind.PREFLIGHT, run.subject.key))
-    applied = get_executed(run.subject)
-    return applied is not None and not subtract(gtids, applied)
+    return run.subject.executed_gtids.has_reached(gtids)
 
 
 def _purge(run: Run, measured: DiskResult) -> Procedure[int]:

@@ -14,11 +14,10 @@ from dataclasses import replace
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.operations import MAX_INJECTED, InjectEmpty, Operations, ReleaseCommits
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.servers.positions import get_executed, subtract_if_known, try_parse_gtids, union_all
 from services.recovery.core.model.step import StepKind, StepState, make_step
 from services.recovery.core.procedures.run import Procedure, Run, execute
 from services.recovery.core.procedures.safety.rewind import why_may_have
-from services.shared.mysql.gtid import GtidSet, MysqlGtidSet, abbreviated
+from services.shared.mysql.gtid import NO_GTIDS, GtidSet, MysqlGtidSet, abbreviated
 from services.shared.topology.instance import Instance
 
 
@@ -34,7 +33,7 @@ def inject_discarded_gtids(run: Run) -> Procedure[None]:
     """
     # Without `changed_times`, a reading does not count as outdated because primacy has changed its server since.
     cluster, primary = replace(run.situation().cluster, changed_times={}), run.successor
-    if not (gtids := _find_reusable_gtids(run.recovery, cluster, primary)):
+    if not (gtids := _find_reusable_gtids(run.recovery, cluster, primary).or_empty()):
         return
     step = make_step(
         primary,
@@ -48,21 +47,15 @@ def inject_discarded_gtids(run: Run) -> Procedure[None]:
         yield from execute(replace(step, operations=_inject_operations(gtids)))
 
 
-def _find_reusable_gtids(recovery: Recovery, cluster: Cluster, primary: Instance) -> GtidSet | None:
+def _find_reusable_gtids(recovery: Recovery, cluster: Cluster, primary: Instance) -> GtidSet:
     """Return the discarded GTIDs that a member could assign again. An upstream's GTIDs may still be imported."""
-    primary_gtids = get_executed(primary)
-    if primary_gtids is None or primary.flavor is None:
-        return None
     gtid_texts = (get_gtids_discarded_by_copy(recovery), *(member.record.discarded for member in cluster.others))
-    gtids = subtract_if_known(
-        union_all(primary.flavor, filter(None, (try_parse_gtids(primary.flavor, text) for text in gtid_texts))),
-        primary_gtids,
-    )
+    gtids = NO_GTIDS.including(*map(primary.gtids_in, gtid_texts)) - primary.executed_gtids
     if isinstance(gtids, MysqlGtidSet):
         return gtids.only_uuids(member.record.server_uuid for member in cluster.others)
     # On MariaDB, a commit on the primary can use up a sequence number only in the primary's own domain.
     domain = primary.settings.gtid_domain_id if primary.settings is not None else None
-    return gtids.without_domains(gtids.domains() - {domain})
+    return gtids.only_domains([domain])
 
 
 def _why_not_inject(gtids: GtidSet, cluster: Cluster, primary: Instance) -> str:

@@ -49,9 +49,6 @@ from services.recovery.core.model.servers.positions import (
     get_received,
     has_applied_relay_log,
     may_have_backlog,
-    subtract,
-    subtract_if_known,
-    try_parse_gtids,
 )
 from services.recovery.core.model.servers.replicate_from import would_be_refused
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
@@ -247,7 +244,7 @@ def _rescue_from_agent(run: Run, failures: Failures) -> Procedure[None]:
     ):
         source = get_failover_source(replica, failed)
         received_gtids = get_received(replica, source)
-        if replica.key in failures.rescued or received_gtids is None or why_cannot_fetch(replica, source):
+        if replica.key in failures.rescued or not received_gtids.is_known or why_cannot_fetch(replica, source):
             return
         failures.rescued.add(replica.key)
         if may_have_backlog(replica, source):
@@ -301,12 +298,7 @@ def _fetch_from_old_primary(run: Run, failures: Failures) -> Procedure[None]:
     if (replica := _choose_fetching_replica(run, plan)) is None:
         return
     primary_gtids, received_gtids = situation.fenced_gtids, get_received(replica, situation.failed)
-    if (
-        primary_gtids is None
-        or received_gtids is None
-        or type(received_gtids) is not type(primary_gtids)
-        or not subtract(primary_gtids, received_gtids)
-    ):
+    if primary_gtids is None or not (primary_gtids - received_gtids).or_empty():
         return
     if situation.failed not in replica.sources or would_be_refused(received_gtids, run.old_primary, primary_gtids):
         return
@@ -429,11 +421,8 @@ def _find_unfrozen_replicas(run: Run) -> list[InstanceKey]:
 def _has_received_stated_loss(run: Run) -> bool:
     """Return whether the chosen replica has since received a part of the stated loss from the returned primary."""
     successor, loss = run.successor, run.recovery.loss
-    lost_gtids = try_parse_gtids(successor.flavor, loss.gtid_set) if loss is not None else None
-    return (
-        lost_gtids is not None
-        and subtract_if_known(lost_gtids, get_received(successor, run.recovery.failed)) != lost_gtids
-    )
+    lost_gtids = successor.gtids_in(loss.gtid_set if loss is not None else "")
+    return bool((lost_gtids & get_received(successor, run.recovery.failed)).or_empty())
 
 
 def _get_max_apply_wait(run: Run, candidates: Sequence[PromotionCandidate]) -> timedelta | None:
@@ -598,11 +587,8 @@ def _plan_promotion_of(situation: Situation, choice: Choice, chosen: Outcome, wh
     """Return the plan that promotes a candidate, unless the policy forbids it."""
     replica_set, successor = choice.replica_set, chosen.candidate
     situation = replace(situation, cluster=situation.cluster.with_drift(successor, chosen.drift))
-    own_holding = replica_set.holdings.get(successor.key, ReplicaTransactions(None, None))
-    holdings = {
-        **replica_set.holdings,
-        successor.key: ReplicaTransactions(chosen.gtids, own_holding.errant, own_holding.foreign),
-    }
+    own_holding = replica_set.holdings.get(successor.key, ReplicaTransactions())
+    holdings = {**replica_set.holdings, successor.key: replace(own_holding, everything=chosen.gtids)}
     loss = estimate_loss(situation, successor, holdings if replica_set.by_gtid else None)
     candidates = explain_choice(choice, chosen, why_chosen)
     refusal = choice.refusals.get(successor.key)

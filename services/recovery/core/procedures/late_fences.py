@@ -12,7 +12,6 @@ from typing import Final
 
 from services.recovery.core.model.cluster.classify import NEW_PROCESS
 from services.recovery.core.model.cluster.situation import instance_of
-from services.recovery.core.model.servers.positions import get_executed
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.model.steps.command import Command, StepResult
 from services.recovery.core.model.steps.fence import FenceCommand, FenceResult, fence_step, final_fence_step
@@ -128,10 +127,6 @@ class LateFences:
             fence = replace(fence, reading=fence.reading and run.situation().as_writer(fence.reading))
             primary = results[verify.number].reading
             loss, extra = measure_actual_loss(recovery, fence, primary, run.cluster)
-            if (
-                primary is not None
-                and run.is_done(StepKind.PROMOTE)
-                and (primary_gtids := get_executed(primary)) is not None
-            ):
-                loss = with_other_losses(loss, run.situation(), primary, primary_gtids)
+            if primary is not None and run.is_done(StepKind.PROMOTE) and primary.executed_gtids.is_known:
+                loss = with_other_losses(loss, run.situation(), primary, primary.executed_gtids)
             run.update(loss=correct_loss(recovery.loss, loss), extra=extra)

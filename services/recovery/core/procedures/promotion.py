@@ -37,10 +37,8 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.plan import LOST_BECAUSE, Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.servers.commit_times import why_cannot_match
 from services.recovery.core.model.servers.positions import (
-    get_executed,
     get_received,
     get_received_position,
-    subtract_if_known,
 )
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.apply import ApplyCommand, apply_step
@@ -525,7 +523,8 @@ def _find_late_transfer(run: Run) -> Transfer | None:
 
     If the promotion itself enabled semi-sync, the re-points have already waited for the transfer.
     """
-    step, inherited_gtids = run.recovery.last_step(StepKind.SEMI_SYNC, run.successor.key), get_executed(run.successor)
+    step = run.recovery.last_step(StepKind.SEMI_SYNC, run.successor.key)
+    inherited_gtids = run.successor.executed_gtids.or_empty()
     if step is None or step.state is not StepState.DONE or not inherited_gtids or get_promotion_wait_count(run):
         return None
     replicas = frozenset(key for key in list_direct_followers(run) if will_acknowledge(run, key))
@@ -643,21 +642,17 @@ def _needs_commit_time_match(run: Run, replica: Instance) -> bool:
 
 def _build_repoint_command(run: Run, key: InstanceKey, promoted_primary: Instance) -> RepointCommand:
     """Return the re-point of a replica. If commits wait for that replica, the command also waits for its backlog."""
-    step, inherited_gtids = _repoint_follower_step(run, key), get_executed(promoted_primary)
-    if (
-        inherited_gtids is None
-        or step.source is not None
-        or not (get_promotion_wait_count(run) and will_acknowledge(run, key))
-    ):
+    step = _repoint_follower_step(run, key)
+    if step.source is not None or not (get_promotion_wait_count(run) and will_acknowledge(run, key)):
         return RepointCommand(step)
     replica = run.server(key)
     # On MariaDB, a re-point always deletes the relay log.
     kept_gtids = (
-        get_executed(replica)
+        replica.executed_gtids
         if replica.traits.discards_relay_log
         else get_received(replica, run.recovery.get_old_source(key))
     )
-    return RepointCommand(step, backlog=subtract_if_known(inherited_gtids, kept_gtids))
+    return RepointCommand(step, backlog=promoted_primary.executed_gtids.without(kept_gtids).or_empty())
 
 
 def _complete_steps(run: Run, steps: Sequence[Step | Command]) -> Procedure[None]:

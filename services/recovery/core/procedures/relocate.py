@@ -29,13 +29,7 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
     Refusal,
 )
-from services.recovery.core.model.servers.positions import (
-    classify_transactions,
-    get_executed,
-    get_received,
-    get_received_position,
-    subtract,
-)
+from services.recovery.core.model.servers.positions import classify_transactions, get_received, get_received_position
 from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.steps.repoint import repoint_step
@@ -307,13 +301,8 @@ def _has_received_more(replica: Instance, other: Instance) -> bool:
     """
     source = replica.sources[0]
     own_gtids, other_gtids = get_received(replica, source), get_received(other, source)
-    if (
-        own_gtids is not None
-        and other_gtids is not None
-        and type(own_gtids) is type(other_gtids)
-        and (own_gtids or other_gtids)
-    ):
-        return bool(subtract(own_gtids, other_gtids)) and own_gtids.count() > other_gtids.count()
+    if (own_gtids | other_gtids).or_empty():
+        return own_gtids.count() > other_gtids.count()
     own_position, other_position = get_received_position(replica, source), get_received_position(other, source)
     return own_position is not None and other_position is not None and own_position.follows(other_position)
 
@@ -345,15 +334,10 @@ def _why_sibling_is_behind(sibling: Instance, failed: Instance) -> tuple[Refusal
     `why_orphan_cannot_move` still checks each move. The dead server must have a source.
     """
     source = failed.sources[0]
-    failed_gtids, sibling_gtids = get_executed(failed), get_received(sibling, source)
-    if (
-        failed_gtids is not None
-        and sibling_gtids is not None
-        and type(failed_gtids) is type(sibling_gtids)
-        and (failed_gtids or sibling_gtids)
-    ):
+    failed_gtids, sibling_gtids = failed.executed_gtids, get_received(sibling, source)
+    if (failed_gtids | sibling_gtids).or_empty():
         errant = classify_transactions(failed, Instance(source, flavor=failed.flavor), ()).errant
-        missing_gtids = subtract(subtract(failed_gtids, errant) if errant is not None else failed_gtids, sibling_gtids)
+        missing_gtids = failed_gtids - errant - sibling_gtids
         return (Refusal.CANNOT_CATCH_UP, f"it lacks {missing_gtids}, which {failed.key} had") if missing_gtids else None
     failed_position, sibling_position = get_received_position(failed, source), get_received_position(sibling, source)
     if failed_position is not None and sibling_position is not None and failed_position.follows(sibling_position):

@@ -48,12 +48,7 @@ from services.recovery.core.model.servers.commit_times import why_cannot_match
 from services.recovery.core.model.servers.positions import (
     classify_transactions,
     find_gtids_from_other_sources,
-    get_executed,
-    get_purged,
     get_received,
-    subtract,
-    subtract_if_known,
-    union,
 )
 from services.recovery.core.model.servers.replicate_from import (
     list_unread_settings,
@@ -65,7 +60,7 @@ from services.recovery.core.model.servers.replicate_from import (
 from services.recovery.core.model.step import Step
 from services.recovery.core.model.steps.change import change_step, start_step, stop_step
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
+from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -337,61 +332,46 @@ def check_gtid_sets(
             send it again. Transactions that are already known as errant do not count, or the replica would have no
             source at all.
     """
-    replica_gtids = get_received(replica, source) if is_orphan and source is not None else get_executed(replica)
+    replica_gtids = get_received(replica, source) if is_orphan and source is not None else replica.executed_gtids
     # MariaDB refuses a replica that is ahead of it, and only a requested move waits for the new source.
     may_lag = not is_orphan or target.traits.serves_replica_ahead
-    purged_gtids, target_gtids = get_purged(target), _predict_gtids(snapshot, target, may_lag=may_lag)
-    if replica_gtids is None or purged_gtids is None or target_gtids is None:
-        unread_key = replica.key if replica_gtids is None else target.key
+    target_gtids = _predict_gtids(snapshot, target, may_lag=may_lag)
+    purged_and_missing, errant_gtids = target.purged_gtids - replica_gtids, replica_gtids - target_gtids
+    if not (purged_and_missing | errant_gtids).is_known:
+        unread_key = target.key if replica_gtids.is_known else replica.key
         raise Refused(
             ChangeRefusal.POSITION_UNKNOWN, f"the executed or purged transactions of {unread_key} could not be read"
         )
-    purged_and_missing = subtract(purged_gtids, replica_gtids)
     if purged_and_missing:
         raise Refused(
             ChangeRefusal.PURGED,
             f"{target.key} has purged {purged_and_missing}, which {replica.key} lacks, so it needs a rebuild",
         )
-    errant_gtids = subtract(replica_gtids, target_gtids)
     # Transactions that the target lacks are not errant if they came from the replica's other sources.
     if errant_gtids and source is not None:
-        current_source = snapshot.instances.get(source)
-        source_gtids = target_gtids, None if current_source is None else get_executed(current_source)
-        errant_gtids = subtract_if_known(errant_gtids, find_gtids_from_other_sources(replica, source, source_gtids))
+        source_gtids = target_gtids, instance_of(snapshot, source).executed_gtids
+        errant_gtids = errant_gtids.without(find_gtids_from_other_sources(replica, source, source_gtids))
         if is_orphan:
             # Of an orphan's transactions, only those that came from the dead source must be on the target.
             dead_source = Instance(source, flavor=replica.flavor)
-            replicated = classify_transactions(replica, dead_source, (), source_gtids).replicated
-            if replicated is not None:
-                errant_gtids = subtract(replicated, target_gtids)
+            errant_gtids = classify_transactions(replica, dead_source, (), source_gtids).replicated - target_gtids
     if errant_gtids:
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
             f"{replica.key} has {errant_gtids}, which neither {target.key} nor any server above it has; "
             f"a rebuild exports them and replaces its data",
         )
-    diverged_domains = (
-        replica_gtids.parted_domains(target_gtids)
-        if isinstance(replica_gtids, MariadbGtidSet) and isinstance(target_gtids, MariadbGtidSet)
-        else ()
-    )
-    if diverged_domains:
+    if diverged_domains := replica_gtids.parted_domains(target_gtids):
         problem = (
             f"the history of {replica.key} has diverged from that of {target.key} in domain {min(diverged_domains)}"
         )
         raise Refused(ChangeRefusal.ERRANT_GTID, f"{problem}, so it needs a rebuild")
 
 
-def _predict_gtids(snapshot: TopologySnapshot, target: Instance, *, may_lag: bool) -> GtidSet | None:
+def _predict_gtids(snapshot: TopologySnapshot, target: Instance, *, may_lag: bool) -> GtidSet:
     """Return the transactions that a server has received. With `may_lag`, add those of the servers above it."""
-    gtids = get_executed(target)
-    for source in target.sources:
-        received_gtids = get_received(target, source)
-        gtids = union(gtids, received_gtids) if gtids is not None and received_gtids is not None else gtids
-    for key in list_sources_above(snapshot, target.key) if may_lag else ():
-        ancestor = snapshot.instances.get(key)
-        ancestor_gtids = get_executed(ancestor) if ancestor is not None else None
-        if gtids is not None and type(ancestor_gtids) is type(gtids):
-            assert ancestor_gtids is not None
-            gtids = union(gtids, ancestor_gtids)
-    return gtids
+    above = list_sources_above(snapshot, target.key) if may_lag else ()
+    return target.executed_gtids.including(
+        *(get_received(target, source) for source in target.sources),
+        *(instance_of(snapshot, key).executed_gtids for key in above),
+    )

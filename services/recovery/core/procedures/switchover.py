@@ -20,12 +20,7 @@ from services.recovery.core.model.cluster.situation import Situation, describe_u
 from services.recovery.core.model.operations import WaitForClients
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.servers.positions import (
-    get_executed,
-    has_applied_relay_log,
-    subtract,
-    subtract_if_known,
-)
+from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.steps.applier import ApplierResult
@@ -63,7 +58,7 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run, Togethe
 from services.recovery.core.procedures.safety.loss import why_unlogged
 from services.recovery.core.procedures.safety.loss_bounds import why_crash_may_lose
 from services.recovery.core.procedures.upstream import release_upstreams_steps, why_upstream_stays
-from services.shared.mysql.gtid import GtidSet, parse_gtid_set
+from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.replication.readiness import FailedCheck, text_of
 from services.shared.topology.drift import drift_text, why_loss_hidden
 from services.shared.topology.instance import Instance
@@ -240,13 +235,15 @@ def _why_positions_differ(run: Run, block_result: BlockResult, catch_up_result: 
             if catch_up_result.promotion_position is not None
             else "its position in one of the two binary logs is not known"
         )
-    if not isinstance(catch_up_result, ApplierResult) or catch_up_result.gtid_set is None or target.flavor is None:
+    if not isinstance(catch_up_result, ApplierResult) or catch_up_result.gtid_set is None:
         return "its position could not be read"
-    primary_gtids = parse_gtid_set(target.flavor, catch_up_result.source_gtid_set or block_result.gtid_set)
-    target_gtids = parse_gtid_set(target.flavor, catch_up_result.gtid_set)
-    if lacking := subtract(primary_gtids, target_gtids):
-        return f"it lacks {lacking}"
-    if surplus := subtract(target_gtids, primary_gtids):
+    primary_gtids = target.gtids_in(catch_up_result.source_gtid_set or block_result.gtid_set)
+    target_gtids = target.gtids_in(catch_up_result.gtid_set)
+    if lacking := primary_gtids - target_gtids:
+        return f"it lacks {lacking}" if lacking.is_known else "its position could not be read"
+    if parted := target_gtids.parted_domains(primary_gtids):
+        return f"its history has diverged from that of {primary} in domain {min(parted)}"
+    if surplus := target_gtids - primary_gtids:
         return (
             f"it has {surplus} beyond what {primary} had when it became read-only:"
             " a privileged account may still write there, or wrote here"
@@ -408,17 +405,16 @@ def _why_drift_would_spread(situation: Situation, target: Instance) -> str:
     return f"{drift_text(drifts)}; rebuild it first{', or add --force and rebuild the others' if may_force else ''}"
 
 
-def _find_errant_gtids(situation: Situation, choice: Choice, target: Instance) -> GtidSet | None:
+def _find_errant_gtids(situation: Situation, choice: Choice, target: Instance) -> GtidSet:
     """Return the errant transactions that keep a replica from ever being exactly at the position of the primary.
 
     The check after the block would find them too, but by then the logins have passed them on to other replicas.
     """
     holding = choice.replica_set.holdings.get(target.key)
-    errant = None if holding is None else holding.errant
     # The primary receives the transactions of its co-primary.
-    if errant is None or target.key in situation.primary.sources:
-        return None
-    return subtract_if_known(errant, get_executed(situation.primary))
+    if holding is None or target.key in situation.primary.sources:
+        return NO_GTIDS
+    return holding.errant.without(situation.primary.executed_gtids)
 
 
 def _assess_loss(situation: Situation, target: Instance) -> Loss:

@@ -29,7 +29,7 @@ from services.recovery.core.procedures.safety.unacknowledged import is_unacknowl
 from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.rules.dispatch import find_refusal
-from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, without_writer
+from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
 from services.shared.registry.policy import Mode
 from services.shared.replication.readiness import applier_failure
@@ -441,7 +441,7 @@ def _find_errant(member: Member, inputs: DecisionInput) -> Comparison:
         return Unknown("one of them was not read")
     surplus = compare(inputs.situation(member.key).as_writer(reading), primary)
     if isinstance(surplus, Has) and primary.setback is None and has_valid_source(member, inputs):
-        return Has(errant) if (errant := without_writer(surplus.transactions, primary)) else Same()
+        return Has(errant) if (errant := surplus.transactions.without_writer(primary)) else Same()
     return surplus
 
 

@@ -10,7 +10,7 @@ from services.recovery.core.model.cluster.drift import select_spreading_drift, s
 from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.skips import with_skip_trace
 from services.recovery.core.model.cluster.stops import has_conflict, has_passed_conflict
-from services.recovery.core.model.servers.positions import get_executed, get_received
+from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.servers.record import MemberRecord, StopCause
 from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import DecisionInput
@@ -78,8 +78,8 @@ def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
     elif has_passed_conflict(record, reading):
         record = record.without_conflict()
     if Drift(Cause.FILTERED) in drifts and reading.has_filters is False:
-        received_gtids = get_received(reading, reading.sources[0]) if reading.sources else get_executed(reading)
-        record = record.without_drift(Cause.FILTERED).with_drift(Drift(Cause.FILTERED, str(received_gtids or "")))
+        received_gtids = get_received(reading, reading.sources[0]) if reading.sources else reading.executed_gtids
+        record = record.without_drift(Cause.FILTERED).with_drift(Drift(Cause.FILTERED, str(received_gtids.or_empty())))
     return record
 
 

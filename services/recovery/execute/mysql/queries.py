@@ -1135,7 +1135,7 @@ def next_gtid(session: SqlSession) -> str | None:
     if row["mode"] != "ON":
         return None
     owned = re.sub(r"#\d+", "", str(row["owned"]))  # Without the IDs of the owning threads.
-    return (MysqlGtidSet.parse(owned) | MysqlGtidSet.parse(str(row["executed"]))).next_gtid(str(row["uuid"]))
+    return MysqlGtidSet.parse(f"{owned},{row['executed']}").next_gtid(str(row["uuid"]))
 
 
 def rescue_channel(session: SqlSession) -> ReplicationChannel | None:

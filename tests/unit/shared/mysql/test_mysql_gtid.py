@@ -7,13 +7,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from services.shared.mysql.gtid import (
+    NO_GTIDS,
+    UNKNOWN_GTIDS,
     GtidFormatError,
+    GtidSet,
     MariadbGtidSet,
-    MixedGtidFlavors,
     MysqlGtidSet,
+    abbreviated,
+    find_missing,
     parse_gtid_set,
 )
 from services.shared.mysql.gtid_intervals import RecentTexts
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
 A = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
@@ -138,7 +144,6 @@ def test_mysql_arithmetic_agrees_with_sets_of_transactions(left: MysqlGtidSet, r
     assert members(left | right) == members(left) | members(right)
     assert members(left - right) == members(left) - members(right)
     assert members(left & right) == members(left) & members(right)
-    assert left.issubset(right) == (members(left) <= members(right))
     assert left.contains(right) == (members(left) >= members(right))
     assert left.count() == len(members(left))
     assert bool(left) == bool(members(left))
@@ -159,7 +164,7 @@ def test_long_sets_are_compared_like_short_ones(left: str, right: str) -> None:
     assert one - other == mine - theirs
     assert one | other == (mine | theirs) | others
     assert one & other == (mine & theirs) | others
-    assert (one <= other) is (mine <= theirs)
+    assert other.contains(one) is theirs.contains(mine)
     assert (one == other) is (mine == theirs)
     assert one.count() == mine.count() + others.count()
     # Servers join neighbouring intervals; a text that does not is written as it came.
@@ -200,8 +205,8 @@ def test_mariadb_arithmetic_is_consistent(left: MariadbGtidSet, right: MariadbGt
     difference, common = left - right, left & right
     assert difference | common == left
     assert not difference & right
-    assert left.issubset(left | right)
-    assert left.issubset(right) == (not difference)
+    assert (left | right).has_reached(left)
+    assert right.has_reached(left) == (not difference)
     assert left | right == right | left
     assert left.count() == difference.count() + common.count()
     assert str(left | right) == str(right | left)
@@ -251,7 +256,7 @@ def test_unknown_mariadb_form_is_refused(text: str) -> None:
 
 def test_mariadb_position_means_all_of_its_domain_before() -> None:
     ahead, behind = MariadbGtidSet.parse("0-2-100,1-1-5"), MariadbGtidSet.parse("0-1-90")
-    assert ahead.contains(behind)
+    assert ahead.has_reached(behind)
     missing = ahead - behind
     assert str(missing) == "0-2-91-100,1-1-5"
     assert missing.count() == 15
@@ -265,22 +270,81 @@ def test_mariadb_histories_that_parted_show() -> None:
 
 def test_domains_whose_newest_transaction_a_server_wrote_can_be_dropped() -> None:
     found = MariadbGtidSet.parse("0-1-100,1-2-5")
-    assert str(found.without_servers([1])) == "1-2-5"
+    assert str(found.without_writers([], [1])) == "1-2-5"
     assert found.domains() == {0, 1}
 
 
-def test_flavors_do_not_mix() -> None:
-    mysql, mariadb = parse_gtid_set(Flavor.MYSQL, f"{A}:1"), parse_gtid_set(Flavor.MARIADB, "0-1-1")
-    with pytest.raises(MixedGtidFlavors):
-        mysql.subtract(mariadb)  # type: ignore[arg-type]
-    assert mysql != mariadb
+def test_a_mariadb_position_does_not_claim_to_contain() -> None:
+    assert not hasattr(MariadbGtidSet.parse("0-2-900"), "contains")
+    assert not hasattr(UNKNOWN_GTIDS, "contains")
+
+
+known_sets = mysql_sets | mariadb_sets | st.just(NO_GTIDS)
+unknown_sets = st.sampled_from(
+    [
+        UNKNOWN_GTIDS,
+        GtidSet.of(None, ""),
+        GtidSet.of(Flavor.MYSQL, "0-1-5"),
+        GtidSet.of(Flavor.MARIADB, f"{A}:1"),
+        GtidSet.recorded(abbreviated(f"{A}:1-500", 39)),
+        GtidSet.recorded(f"{A}:1", "0-1-5"),
+    ]
+)
+
+
+@given(st.tuples(known_sets | unknown_sets, unknown_sets) | st.tuples(mysql_sets, mariadb_sets))
+def test_unknown_or_mixed_sets_never_show_that_nothing_is_missing(pair) -> None:
+    for left, right in (pair, pair[::-1]):
+        assert not left.has_reached(right)
+        assert left.without(right) == left == left.including(right)
+        for result in (left - right, left & right, left | right):
+            assert result
+            assert not result.is_known
+            assert not result.or_empty()
+
+
+@given(unknown_sets, st.sampled_from(list(Flavor)))
+def test_an_unknown_set_stays_unknown(unknown, flavor) -> None:
+    selections = unknown.only_uuids([A]), unknown.without_uuids([A]), unknown.only_domains([0])
+    for result in (*selections, unknown.without_writers([A], [1]), GtidSet.of(flavor, str(unknown))):
+        assert result.why_unknown
+    with pytest.raises(GtidFormatError):
+        unknown.count()
+
+
+@given(st.tuples(mysql_sets, mysql_sets) | st.tuples(mariadb_sets, mariadb_sets))
+def test_the_lenient_operations_are_exact_for_known_sets(pair) -> None:
+    left, right = pair
+    assert left.without(UNKNOWN_GTIDS, right) == left - right
+    assert NO_GTIDS.including(left, UNKNOWN_GTIDS, right) == left | right
+    assert left.or_empty() is left
+
+
+@given(known_sets)
+def test_the_empty_set_and_records_suit_both_flavors(known) -> None:
+    assert known | NO_GTIDS == NO_GTIDS | known == known - NO_GTIDS == known
+    assert known.has_reached(NO_GTIDS)
+    assert NO_GTIDS.has_reached(known) == (not known)
+    assert GtidSet.recorded(str(known)) == (known or NO_GTIDS)
+    assert pickle.loads(pickle.dumps(known)) == known
+
+
+@pytest.mark.parametrize(("flavor", "text"), [(Flavor.MYSQL, f"{A}:1-5,{B}:1"), (Flavor.MARIADB, "0-1-5,1-2-7")])
+def test_a_reading_parses_its_set_once(flavor, text) -> None:
+    server = Instance(InstanceKey("db1", 3306), flavor=flavor, executed_gtid_set=text)
+    assert server.executed_gtids is server.executed_gtids
+    assert find_missing(flavor, text, text) is NO_GTIDS
+
+
+def test_the_set_of_a_server_that_was_never_read_is_not_empty() -> None:
+    assert not Instance(InstanceKey("db1", 3306), flavor=Flavor.MYSQL).executed_gtids.is_known
 
 
 def test_a_hundred_thousand_intervals_take_no_quadratic_time() -> None:
     text = f"{A}:" + ":".join(str(number) for number in range(1, 200_000, 2))
     found = MysqlGtidSet.parse(text)
     whole = MysqlGtidSet.parse(f"{A}:1-200000")
-    assert found.issubset(whole)
+    assert whole.contains(found)
     assert (whole - found).count() == 100_000
     assert (found | whole) == whole
 

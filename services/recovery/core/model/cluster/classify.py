@@ -12,10 +12,9 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from services.recovery.core.model.servers.positions import get_executed, subtract_if_known, try_parse_gtids
 from services.recovery.core.model.servers.record import MemberRecord
 from services.shared.mysql.extra_transactions import overtaken
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
+from services.shared.mysql.gtid import NO_GTIDS, GtidSet, MariadbGtidSet
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import Role
@@ -89,15 +88,12 @@ def _is_setback_handled(setback_process: int, confirmed_process: int, server: In
     return 0 < setback_process <= confirmed_process
 
 
-def find_lost_from_record(record: MemberRecord, reading: Instance) -> GtidSet | None:
-    """Return the part of the primary's recorded GTID position that it now lacks; None if no position is recorded."""
-    recorded_gtids = (
-        try_parse_gtids(reading.flavor, record.position) if record.role is Role.PRIMARY and record.position else None
-    )
-    if recorded_gtids is None:
-        return None
-    executed_gtids = get_executed(reading)
-    if isinstance(recorded_gtids, MariadbGtidSet) and isinstance(executed_gtids, MariadbGtidSet):
+def find_lost_from_record(record: MemberRecord, reading: Instance) -> GtidSet:
+    """Return the part of the primary's recorded GTID position that it now lacks; empty if no position is recorded."""
+    if record.role is not Role.PRIMARY or not (recorded_gtids := reading.gtids_in(record.position).or_empty()):
+        return NO_GTIDS
+    lost_gtids = recorded_gtids.without(reading.executed_gtids)
+    if isinstance(reading.executed_gtids, MariadbGtidSet):
         # Sequence numbers alone would miss recorded GTIDs that the position has passed without having them.
-        return (recorded_gtids - executed_gtids) | MariadbGtidSet.parse(overtaken(reading, record.position))
-    return subtract_if_known(recorded_gtids, executed_gtids)
+        return lost_gtids | reading.gtids_in(overtaken(reading, record.position))
+    return lost_gtids

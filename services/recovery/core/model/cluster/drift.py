@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 
 from services.recovery.core.model.cluster.classify import find_new_setback
 from services.recovery.core.model.cluster.stops import has_passed_conflict
-from services.recovery.core.model.servers.positions import get_received, subtract_if_known, try_parse_gtids
+from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.servers.record import MemberRecord
 from services.shared.mysql.extra_transactions import has_unreplicated_write, written_past
 from services.shared.topology.drift import Cause, Drift, Drifts, merged
@@ -84,10 +84,9 @@ def select_spreading_drift(drifts: Iterable[Drift], candidate: Instance | None =
 
 def _has_received_affected_gtids(candidate: Instance, drift: Drift) -> bool:
     """Return whether a candidate has already received all GTIDs of a drift; False if the drift names none."""
-    affected_gtids = try_parse_gtids(candidate.flavor, drift.gtid_set) if drift.gtid_set and candidate.sources else None
-    return affected_gtids is not None and not subtract_if_known(
-        affected_gtids, get_received(candidate, candidate.sources[0])
-    )
+    if not drift.gtid_set or not candidate.sources:
+        return False
+    return get_received(candidate, candidate.sources[0]).has_reached(candidate.gtids_in(drift.gtid_set))
 
 
 def spread_primary_drift(primary: MemberRecord) -> Drifts:

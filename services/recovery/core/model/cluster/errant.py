@@ -10,7 +10,6 @@ import enum
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.operations import MAX_INJECTED
-from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
@@ -28,10 +27,7 @@ def should_read_errant_gtids(replica: Instance) -> bool:
     """Return whether a responding MySQL replica has errant GTIDs, few enough to inject as empty ones on the primary."""
     if not replica.traits.has_gtid_sets or replica.role is not Role.REPLICA or not replica.responds:
         return False
-    try:
-        return 0 < MysqlGtidSet.parse(replica.errant_gtid_set).count() <= MAX_INJECTED
-    except GtidFormatError:
-        return False
+    return 0 < replica.errant_gtids.or_empty().count() <= MAX_INJECTED
 
 
 def has_only_harmless_errant(replica: Instance, content: ErrantContent | None) -> bool:
@@ -42,7 +38,7 @@ def has_only_harmless_errant(replica: Instance, content: ErrantContent | None) -
     """
     if content is not ErrantContent.NO_DATA or replica.role is not Role.REPLICA or replica.drift or replica.setback:
         return False
-    return not MysqlGtidSet.parse(replica.errant_gtid_set).without_uuids([replica.server_uuid])
+    return not replica.errant_gtids.without_uuids([replica.server_uuid])
 
 
 def has_unread_errant(replica: Instance, content: ErrantContent | None) -> bool:

@@ -28,18 +28,15 @@ from services.recovery.core.model.recovery import NO_OPTIONS, RecoveryOptions
 from services.recovery.core.model.servers.positions import (
     classify_transactions,
     find_own_transactions,
-    get_executed,
     get_failover_source,
     get_received,
-    subtract_if_known,
-    union,
 )
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, number_steps
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.fence import FenceResult
 from services.recovery.core.model.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import Same
-from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
+from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import Policy
 from services.shared.replication.upstreams import written_by
 from services.shared.topology.instance import Instance, responding
@@ -105,11 +102,8 @@ def as_read_bottom_up(cluster: Cluster, *replicas: InstanceKey) -> Cluster:
         if len(replica.sources) != 1 or replica.errant_gtid_set:
             continue
         source = instance_of(cluster.snapshot, replica.sources[0])
-        source_gtids, replica_gtids = get_executed(source), get_executed(replica)
-        if source_gtids is not None and replica_gtids is not None and replica.has_flavor_of(source):
-            cluster = cluster.with_readings(
-                [replace(source, executed_gtid_set=str(union(source_gtids, replica_gtids)))]
-            )
+        if (gtids := source.executed_gtids | replica.executed_gtids).is_known:
+            cluster = cluster.with_readings([replace(source, executed_gtid_set=str(gtids))])
     return cluster
 
 
@@ -358,11 +352,8 @@ class Situation:
     def fenced_gtids(self) -> GtidSet | None:
         """The final GTID set of the fenced primary; None: it was not read after a fence that blocks every account."""
         fence = self.fence
-        return (
-            get_executed(fence.reading)
-            if isinstance(fence, FenceResult) and fence.reading and not fence.still_written
-            else None
-        )
+        reading = fence.reading if isinstance(fence, FenceResult) and not fence.still_written else None
+        return reading.executed_gtids if reading and reading.executed_gtids.is_known else None
 
     @property
     def is_fenced_from_outside(self) -> bool:
@@ -395,12 +386,9 @@ class Situation:
 
     def as_writer(self, server: Instance) -> Instance:
         """Return `server` with an executed GTID set that omits transactions replicated from outside the cluster."""
-        executed_gtids = get_executed(server) if self.cluster.upstreams or self.primary.upstreams else None
-        return (
-            server
-            if executed_gtids is None
-            else replace(server, executed_gtid_set=str(self.without_imports(executed_gtids)))
-        )
+        if not (self.cluster.upstreams or self.primary.upstreams) or not server.executed_gtids.is_known:
+            return server
+        return replace(server, executed_gtid_set=str(self.without_imports(server.executed_gtids)))
 
     def with_waiting_commits(self, primary: Instance, replica: Instance) -> Instance:
         """Return a copy of `primary` whose executed GTID set includes its commits that `replica` has executed.
@@ -409,7 +397,7 @@ class Situation:
         primary's `gtid_executed`, so the replica would seem to have errant transactions. `primary` is returned
         unchanged if it has enough semi-sync replicas, or may have lost transactions in a restart.
         """
-        member, primary_gtids, replica_gtids = self.cluster.primary, get_executed(primary), get_executed(replica)
+        member = self.cluster.primary
         if (
             member is None
             or member.has_restarted
@@ -419,11 +407,8 @@ class Situation:
             return primary
         if not (primary.semi_sync.lacks_replicas and self.cluster.role_of(replica.key) is Role.REPLICA):
             return primary
-        if not (isinstance(primary_gtids, MysqlGtidSet) and isinstance(replica_gtids, MysqlGtidSet)):
-            return primary
-        return replace(
-            primary, executed_gtid_set=str(primary_gtids.union(replica_gtids.only_uuids([primary.server_uuid])))
-        )
+        gtids = primary.executed_gtids | replica.executed_gtids.only_uuids([primary.server_uuid])
+        return replace(primary, executed_gtid_set=str(gtids)) if gtids.is_known else primary
 
     def steps_on(self, server: Instance, kind: StepKind) -> list[Step]:
         return [step for step in self.steps if step.kind is kind and step.instance == server.key]
@@ -504,9 +489,8 @@ class Situation:
             self.primary,
             (member.server_uuid for member in self.servers if member.key != self.failed),
         ).replicated
-        for replica in replicas:
-            extra_gtids = extra_gtids and subtract_if_known(extra_gtids, get_received(replica, self.failed))
-        return bool(extra_gtids) and descendant.key != self.failed
+        extra_gtids = extra_gtids.without(*(get_received(replica, self.failed) for replica in replicas))
+        return bool(extra_gtids.or_empty()) and descendant.key != self.failed
 
     def _as_unreachable_if_unusable(self, replica: Instance) -> Instance:
         """Return a replica, marked as unreachable if the plan must neither promote nor re-point it.

@@ -1,7 +1,6 @@
 """Computes the transactions of a server: executed, received but not yet applied, and errant. Pure.
 
-A GTID set or a position of None means unknown, which is not the same as the empty set. Sets of MySQL and MariaDB (the
-two *flavors*) cannot be compared. The functions that accept None allow for that; the others raise `MixedGtidFlavors`.
+A file position of None means unknown. A GTID set may be unknown too, which is not the same as empty: see `GtidSet`.
 
 A server deletes its relay logs if its source is changed while both threads are stopped. MariaDB also deletes them when
 the IO thread restarts. So a lost replica with unapplied changes is not detached: only its IO thread is stopped, and an
@@ -14,7 +13,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cached_property
-from typing import cast
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import StartReplica, StopReplica, dialect_of, render_sql
@@ -22,92 +20,10 @@ from services.shared.mysql.change_source import change_channel
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, written_as_replica
 from services.shared.mysql.foreign_writes import foreign_writes
-from services.shared.mysql.gtid import (
-    GtidFormatError,
-    GtidSet,
-    MariadbGtidSet,
-    MixedGtidFlavors,
-    MysqlGtidSet,
-    parse_gtid_set,
-)
+from services.shared.mysql.gtid import NO_GTIDS, UNKNOWN_GTIDS, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
-
-
-def _require_same_flavor(left: GtidSet, right: GtidSet) -> tuple[MysqlGtidSet, MysqlGtidSet]:
-    """Return both sets, typed as MySQL sets for the type checker. MariaDB's sets have the same methods.
-
-    Raises:
-        MixedGtidFlavors: MySQL and MariaDB sets cannot be compared.
-    """
-    if type(left) is not type(right):
-        raise MixedGtidFlavors(f"{left!r} and {right!r} cannot be compared")
-    return cast(MysqlGtidSet, left), cast(MysqlGtidSet, right)
-
-
-def union(left: GtidSet, right: GtidSet) -> GtidSet:
-    """Return the transactions that are in either set."""
-    left_set, right_set = _require_same_flavor(left, right)
-    return left_set.union(right_set)
-
-
-def subtract(transactions: GtidSet, removed: GtidSet) -> GtidSet:
-    """Return the `transactions` that are not in `removed`."""
-    left_set, right_set = _require_same_flavor(transactions, removed)
-    return left_set.subtract(right_set)
-
-
-def subtract_if_known(transactions: GtidSet, removed: GtidSet | None) -> GtidSet:
-    """Return the `transactions` that are not in `removed`, or all of them if it is unknown or of another flavor."""
-    return (
-        subtract(transactions, removed) if removed is not None and type(removed) is type(transactions) else transactions
-    )
-
-
-def make_empty_set(flavor: Flavor) -> GtidSet:
-    return parse_gtid_set(flavor, "")
-
-
-def intersect(left: GtidSet, right: GtidSet) -> GtidSet:
-    """Return the transactions that are in both sets."""
-    left_set, right_set = _require_same_flavor(left, right)
-    return left_set.intersect(right_set)
-
-
-def intersect_if_known(left: GtidSet | None, right: GtidSet | None) -> GtidSet | None:
-    """Return the transactions in both sets, or None if either set is empty, unknown or of another flavor."""
-    return intersect(left, right) if left and right and type(left) is type(right) else None
-
-
-def union_all(flavor: Flavor, gtid_sets: Iterable[GtidSet]) -> GtidSet:
-    total = make_empty_set(flavor)
-    for gtid_set in gtid_sets:
-        total = union(total, gtid_set)
-    return total
-
-
-def try_parse_gtids(flavor: Flavor | None, text: str) -> GtidSet | None:
-    """Parse a GTID set, or return None if the flavor is unknown or the text is malformed."""
-    if flavor is None:
-        return None
-    try:
-        return parse_gtid_set(flavor, text)
-    except GtidFormatError:
-        return None
-
-
-def get_executed(instance: Instance) -> GtidSet | None:
-    """Return a server's last known executed GTID set, or None if it was never read or cannot be parsed."""
-    if not instance.executed_gtid_set and instance.reading.last_seen_time is None:
-        return None
-    return try_parse_gtids(instance.flavor, instance.executed_gtid_set)
-
-
-def get_purged(instance: Instance) -> GtidSet | None:
-    """Return the transactions purged from the binary logs of an instance, or None if the set cannot be parsed."""
-    return try_parse_gtids(instance.flavor, instance.purged_gtid_set)
 
 
 def get_failover_source(replica: Instance, failed: InstanceKey) -> InstanceKey:
@@ -116,17 +32,23 @@ def get_failover_source(replica: Instance, failed: InstanceKey) -> InstanceKey:
     return failed if failed in sources or not sources else sources[0]
 
 
-def get_received(instance: Instance, source: InstanceKey) -> GtidSet | None:
+def get_received(instance: Instance, source: InstanceKey) -> GtidSet:
     """Return all transactions that a server has: the executed set, plus the set retrieved from `source`.
 
     The retrieved set alone is not enough, because it may be empty after a restart or a re-point.
     """
-    executed_gtids = get_executed(instance)
     channel = instance.channel_from(source)
-    if executed_gtids is None or channel is None:
-        return executed_gtids
-    retrieved_gtids = try_parse_gtids(instance.flavor, channel.received_gtid_set)
-    return None if retrieved_gtids is None else union(executed_gtids, retrieved_gtids)
+    return instance.executed_gtids | (instance.gtids_in(channel.received_gtid_set) if channel else NO_GTIDS)
+
+
+def has_received_all(replica: Instance, source: Instance) -> bool:
+    """Return whether a replica is known to have received every transaction that its source had when it was read.
+
+    A local write advances the position of a MariaDB replica: 0-2-101 has reached 0-1-101, but does not have it.
+    """
+    if (state := replica.mariadb_gtid_state) and written_as_replica(replica, source):
+        replica = replace(replica, executed_gtid_set=state.replica_position)
+    return get_received(replica, source.key).has_reached(source.executed_gtids)
 
 
 def get_received_position(instance: Instance, source: InstanceKey) -> BinlogPosition | None:
@@ -155,7 +77,7 @@ def has_applied_relay_log(instance: Instance, source: InstanceKey) -> bool | Non
             return None
         return channel.read_position == channel.executed_position
     unapplied_gtids = get_unapplied(instance, source)
-    return None if unapplied_gtids is None else not unapplied_gtids
+    return not unapplied_gtids if unapplied_gtids.is_known else None
 
 
 def may_have_backlog(instance: Instance, source: InstanceKey) -> bool:
@@ -174,15 +96,15 @@ def may_have_backlog(instance: Instance, source: InstanceKey) -> bool:
 def count_unapplied(instance: Instance, source: InstanceKey) -> int:
     """Return how many received transactions an instance has not applied; without GTID, 1 stands for any number."""
     unapplied_gtids = get_unapplied(instance, source)
-    if unapplied_gtids is None or not get_received(instance, source):
+    if not unapplied_gtids.is_known or not get_received(instance, source):
         return int(has_applied_relay_log(instance, source) is False)
     return unapplied_gtids.count()
 
 
 def find_gtids_from_other_sources(
-    replica: Instance, source: InstanceKey, source_gtid_sets: Iterable[GtidSet | None]
-) -> GtidSet | None:
-    """Return the transactions that a multi-source replica can only have from its other sources, or None if unknown.
+    replica: Instance, source: InstanceKey, source_gtid_sets: Iterable[GtidSet]
+) -> GtidSet:
+    """Return the transactions that a multi-source replica can only have from its other sources.
 
     A transaction is from another source if `source` has nothing with that server UUID (MariaDB: that domain). On MySQL,
     it is also from another source if only another channel received it, and `source` is not known to have it.
@@ -193,31 +115,20 @@ def find_gtids_from_other_sources(
         source_gtid_sets: The known transactions of `source`, and of the servers that replicate only from it.
     """
     all_gtids = get_received(replica, source)
-    # The result is unknown without GTIDs to compare, and empty for a replica with a single source.
-    if all_gtids is None or replica.flavor is None or len(replica.channels) < 2:
-        return None if all_gtids is None or replica.flavor is None else make_empty_set(replica.flavor)
-    source_gtids = union_all(
-        replica.flavor,
-        (gtid_set for gtid_set in source_gtid_sets if type(gtid_set) is type(all_gtids) and gtid_set is not None),
-    )
-    if isinstance(all_gtids, MariadbGtidSet) and isinstance(source_gtids, MariadbGtidSet):
-        return subtract(all_gtids, all_gtids.without_domains(all_gtids.domains() - source_gtids.domains()))
-    assert isinstance(all_gtids, MysqlGtidSet)
-    assert isinstance(source_gtids, MysqlGtidSet)
-    via_source, via_other_channels = make_empty_set(replica.flavor), make_empty_set(replica.flavor)
+    if len(replica.channels) < 2:
+        return all_gtids & NO_GTIDS
+    source_gtids = (all_gtids & NO_GTIDS).including(*source_gtid_sets)
+    if isinstance(all_gtids, MariadbGtidSet):
+        return all_gtids.only_domains(all_gtids.domains() - source_gtids.domains())
+    via_source, via_other_channels = NO_GTIDS, NO_GTIDS
     for channel in replica.channels:
-        retrieved_gtids = try_parse_gtids(replica.flavor, channel.received_gtid_set) or make_empty_set(replica.flavor)
-        via_source, via_other_channels = (
-            (union(via_source, retrieved_gtids), via_other_channels)
-            if channel.source == source
-            else (via_source, union(via_other_channels, retrieved_gtids))
-        )
+        if channel.source == source:
+            via_source = via_source.including(replica.gtids_in(channel.received_gtid_set))
+        else:
+            via_other_channels = via_other_channels.including(replica.gtids_in(channel.received_gtid_set))
     source_uuids = {channel.source_uuid for channel in replica.channels if channel.source == source}
-    assert isinstance(via_source, MysqlGtidSet)
     with_foreign_uuids = all_gtids.without_uuids({*source_gtids.uuids(), *via_source.uuids(), *source_uuids})
-    only_via_other_channels = subtract(subtract(via_other_channels, via_source), source_gtids)
-    assert isinstance(only_via_other_channels, MysqlGtidSet)
-    return union(with_foreign_uuids, only_via_other_channels.without_uuids(source_uuids))
+    return with_foreign_uuids | (via_other_channels - via_source - source_gtids).without_uuids(source_uuids)
 
 
 def estimate_lag_at_failure(instance: Instance, failed: Instance, source: InstanceKey) -> timedelta | None:
@@ -245,26 +156,23 @@ class ReplicaTransactions:
     MariaDB, `everything` may omit local writes; see `classify_transactions`.
 
     Attributes:
-        everything: The executed and the received transactions, or None if they are unknown.
-        errant: The transactions that the primary never had.
-        foreign: The transactions from the replica's other sources, or None if it has no other source.
+        everything: The executed and the received transactions; they may be unknown.
+        errant: The transactions that the primary is known never to have had.
+        foreign: The transactions that are known to be from the replica's other sources.
     """
 
-    everything: GtidSet | None
-    errant: GtidSet | None
-    foreign: GtidSet | None = None
+    everything: GtidSet = UNKNOWN_GTIDS
+    errant: GtidSet = NO_GTIDS
+    foreign: GtidSet = NO_GTIDS
 
     @cached_property
-    def replicated(self) -> GtidSet | None:
-        """The transactions that came from the failed primary, or None if they are unknown."""
-        if self.everything is None or self.errant is None:
-            return None
-        without_errant = subtract(self.everything, self.errant)
-        return without_errant if self.foreign is None else subtract(without_errant, self.foreign)
+    def replicated(self) -> GtidSet:
+        """The transactions that came from the failed primary."""
+        return self.everything - self.errant - self.foreign
 
 
 def classify_transactions(
-    replica: Instance, failed: Instance, replica_uuids: Iterable[str], sibling_gtid_sets: Iterable[GtidSet | None] = ()
+    replica: Instance, failed: Instance, replica_uuids: Iterable[str], sibling_gtid_sets: Iterable[GtidSet] = ()
 ) -> ReplicaTransactions:
     """Return the transactions of a replica, with the errant and the foreign transactions set apart.
 
@@ -275,55 +183,40 @@ def classify_transactions(
         sibling_gtid_sets: The transactions of the other servers that replicate only from the primary.
     """
     all_gtids = get_received(replica, failed.key)
-    if all_gtids is None or replica.flavor is None:
-        return ReplicaTransactions(None, None)
-    errant = try_parse_gtids(replica.flavor, replica.errant_gtid_set) or make_empty_set(replica.flavor)
-    primary_gtids = get_executed(failed)
-    if isinstance(all_gtids, MysqlGtidSet) and isinstance(primary_gtids, MysqlGtidSet):
-        from_replicas = all_gtids.only_uuids(uuid for uuid in replica_uuids if uuid)
-        errant = union(errant, from_replicas.subtract(primary_gtids))
+    if not all_gtids.is_known:
+        return ReplicaTransactions()
+    primary_gtids, from_replicas = failed.executed_gtids, all_gtids.only_uuids(filter(None, replica_uuids))
+    errant = replica.errant_gtids.or_empty().including(from_replicas - primary_gtids)
     state = replica.mariadb_gtid_state
-    is_comparable = primary_gtids is not None and replica.key not in failed.sources
+    is_comparable = primary_gtids.is_known and replica.key not in failed.sources
     # MariaDB has one position for each domain, and a local write replaces it. If the replica has or may have such
     # writes, `everything` is therefore only the replicated part, and does not include `errant`.
     if state and state.replica_position and is_comparable and find_own_transactions(replica, failed) != Same():
-        replicated_gtids = (
-            get_received(replace(replica, executed_gtid_set=state.replica_position), failed.key) or all_gtids
-        )
-        all_gtids, errant = replicated_gtids, subtract(all_gtids, replicated_gtids)
+        replicated_gtids = get_received(replace(replica, executed_gtid_set=state.replica_position), failed.key)
+        replicated_gtids = replicated_gtids.or_empty() or all_gtids
+        all_gtids, errant = replicated_gtids, all_gtids - replicated_gtids
     foreign = (
         find_gtids_from_other_sources(replica, failed.key, (primary_gtids, *sibling_gtid_sets))
         if len(replica.channels) > 1
-        else None
+        else NO_GTIDS
     )
     return ReplicaTransactions(all_gtids, errant, foreign)
 
 
-def get_unapplied(replica: Instance, source: InstanceKey) -> GtidSet | None:
-    """Return the transactions that a replica has received but not applied, or None if they are unknown.
+def get_unapplied(replica: Instance, source: InstanceKey) -> GtidSet:
+    """Return the transactions that a replica has received but not applied.
 
     Normally that is the received set without the executed set. On a MariaDB replica with local writes, the relay log is
     compared with the replicated transactions only.
     """
-    received_gtids, executed_gtids = get_received(replica, source), get_executed(replica)
-    state, channel, own_server_ids = replica.mariadb_gtid_state, replica.channel_from(source), [replica.server_id]
-    if (
-        state
-        and channel
-        and isinstance(executed_gtids, MariadbGtidSet)
-        and (
-            executed_gtids != (replicated_gtids := executed_gtids.without_servers(own_server_ids))
-            or foreign_writes(replica)
-        )
-    ):
-        # Local writes advance the position of a MariaDB server, whatever its applier has done.
-        retrieved_gtids = try_parse_gtids(replica.flavor, channel.received_gtid_set)
-        if isinstance(retrieved_gtids, MariadbGtidSet):
-            applied_gtids = try_parse_gtids(replica.flavor, state.replica_position)
-            return subtract_if_known(
-                subtract(retrieved_gtids.without_servers(own_server_ids), replicated_gtids), applied_gtids
-            )
-    return None if received_gtids is None or executed_gtids is None else subtract(received_gtids, executed_gtids)
+    executed_gtids, state, channel = replica.executed_gtids, replica.mariadb_gtid_state, replica.channel_from(source)
+    if state and channel and isinstance(executed_gtids, MariadbGtidSet):
+        replicated_gtids = executed_gtids.without_writer(replica)
+        if executed_gtids != replicated_gtids or foreign_writes(replica):
+            # Local writes advance the position of a MariaDB server, whatever its applier has done.
+            retrieved_gtids = replica.gtids_in(channel.received_gtid_set).without_writer(replica)
+            return retrieved_gtids.without(replicated_gtids, replica.gtids_in(state.replica_position))
+    return get_received(replica, source) - executed_gtids
 
 
 def describe_kept_relay_log(replica: Instance, source: InstanceKey) -> str:
@@ -331,7 +224,7 @@ def describe_kept_relay_log(replica: Instance, source: InstanceKey) -> str:
     if has_applied_relay_log(replica, source):
         return ""
     unapplied_gtids = get_unapplied(replica, source)
-    return f"its relay log is kept: it has {unapplied_gtids or 'changes'} that it has not applied"
+    return f"its relay log is kept: it has {unapplied_gtids.or_empty() or 'changes'} that it has not applied"
 
 
 def build_salvage_statements(replica: Instance, source: InstanceKey) -> tuple[str, ...]:
@@ -360,12 +253,8 @@ def build_salvage_statements(replica: Instance, source: InstanceKey) -> tuple[st
 
 def with_relay_log_applied(replica: Instance, fetched_gtids: str = "") -> Instance:
     """Return the state that a replica will have once it has applied its relay logs and `fetched_gtids`."""
-    gtid_sets = (
-        try_parse_gtids(replica.flavor, fetched_gtids),
-        get_executed(replica),
-        *(get_received(replica, source) for source in replica.sources),
-    )
-    all_gtids = union_all(replica.flavor, filter(None, gtid_sets)) if replica.flavor else ""
+    received = (get_received(replica, source) for source in replica.sources)
+    all_gtids = NO_GTIDS.including(replica.gtids_in(fetched_gtids), replica.executed_gtids, *received)
     channels = (replace(channel, executed_position=channel.read_position) for channel in replica.channels)
     if state := replica.mariadb_gtid_state:
         applied = filter(None, (state.replica_position, *(channel.received_gtid_set for channel in replica.channels)))
@@ -373,23 +262,15 @@ def with_relay_log_applied(replica: Instance, fetched_gtids: str = "") -> Instan
     return replace(replica, executed_gtid_set=str(all_gtids), channels=tuple(channels))
 
 
-def without_own_gtids(gtids: GtidSet, server: Instance) -> GtidSet:
-    """Return GTIDs without those that a server has written. MariaDB shows only the newest writer of each domain."""
-    if isinstance(gtids, MysqlGtidSet):
-        return gtids.without_uuids([server.server_uuid])
-    return gtids.without_servers([server.server_id])
-
-
 def find_own_transactions(server: Instance, primary: Instance | None) -> Comparison:
     """Return the transactions that a server has written itself, and that a primary lacked when it was last read."""
-    executed_gtids = get_executed(server)
-    if executed_gtids is None or server.allows_anonymous:
+    executed_gtids = server.executed_gtids
+    if not executed_gtids.is_known or server.allows_anonymous:
         return Unknown(f"the GTIDs of {server.key} do not show all its transactions")
-    own_gtids = subtract(executed_gtids, without_own_gtids(executed_gtids, server))
+    own_gtids = executed_gtids - executed_gtids.without_writer(server)
     if not own_gtids:
         return Same()
-    primary_gtids = None if primary is None else get_executed(primary)
-    if primary is None or type(primary_gtids) is not type(executed_gtids):
+    if primary is None or not (extra_gtids := own_gtids - primary.executed_gtids).is_known:
         return Unknown("the primary was not read")
     if isinstance(executed_gtids, MariadbGtidSet):
         comparison = compare(server, primary)
@@ -398,4 +279,4 @@ def find_own_transactions(server: Instance, primary: Instance | None) -> Compari
             ranges = (f"{gtid}-{gtid.rpartition('-')[2]}" for gtid in newest.split(","))
             return Has(MariadbGtidSet.parse(",".join(ranges)))
         return comparison
-    return Has(extra_gtids) if (extra_gtids := subtract_if_known(own_gtids, primary_gtids)) else Same()
+    return Has(extra_gtids) if extra_gtids else Same()

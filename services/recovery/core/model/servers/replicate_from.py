@@ -14,7 +14,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import dialect_of
-from services.recovery.core.model.servers.positions import get_purged, has_applied_relay_log, subtract_if_known
+from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.shared.advice.replication import NEW_SERVER_ID
 from services.shared.mysql.extra_transactions import would_skip, written_past
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
@@ -123,12 +123,9 @@ def would_be_refused(replica_gtids: GtidSet, source: Instance, source_gtids: Gti
     - The replica needs purged transactions. For example, it has 1-40, and the source has purged 1-50.
     - The source has lost transactions with its own UUID. For example, it has 1-90, and the replica has 1-100.
     """
-    if not isinstance(replica_gtids, MysqlGtidSet):
-        return False
-    purged_gtids = get_purged(source)
-    return bool(
-        subtract_if_known(replica_gtids.only_uuids([source.server_uuid]), source_gtids)
-        or (purged_gtids and subtract_if_known(purged_gtids, replica_gtids))
+    return isinstance(replica_gtids, MysqlGtidSet) and bool(
+        replica_gtids.only_uuids([source.server_uuid]).without(source_gtids)
+        or source.purged_gtids.without(replica_gtids).or_empty()
     )
 
 

@@ -8,10 +8,10 @@ from datetime import datetime, timedelta
 from services.recovery.core.model.operations import EndRescue, StartRescue
 from services.recovery.core.model.sequences import stop_and_start
 from services.recovery.core.model.servers.agents import LogOffer, get_primary_host, get_tls_profile_for_agent
-from services.recovery.core.model.servers.positions import get_executed, get_failover_source, with_relay_log_applied
+from services.recovery.core.model.servers.positions import get_failover_source, with_relay_log_applied
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.command import Command, DryRun, StepResult
-from services.shared.mysql.gtid import GtidSet
+from services.shared.mysql.gtid import UNKNOWN_GTIDS, GtidSet
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -46,7 +46,7 @@ class RescueCommand(Command):
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         reading = dry_run.update(with_relay_log_applied(server, fetched_gtids=self.primary.executed_gtid_set))
         return RescueResult(
-            self.step.number, StepState.DONE, reading=reading, offer=LogOffer("…"), logged=get_executed(reading)
+            self.step.number, StepState.DONE, reading=reading, offer=LogOffer("…"), logged=reading.executed_gtids
         )
 
 
@@ -61,7 +61,7 @@ class RescueResult(StepResult):
     """
 
     offer: LogOffer | None = None
-    logged: GtidSet | None = None
+    logged: GtidSet = UNKNOWN_GTIDS
 
     @classmethod
     def of(cls, result: StepResult, offer: LogOffer, logged: GtidSet) -> RescueResult:

@@ -18,15 +18,7 @@ from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import describe_unreachable
 from services.recovery.core.model.cluster.stops import STOPPED
 from services.recovery.core.model.plan import LOST_BECAUSE, CandidateVerdict, PromotionCandidate, Refusal
-from services.recovery.core.model.servers.positions import (
-    count_unapplied,
-    get_failover_source,
-    get_received_position,
-    subtract,
-    subtract_if_known,
-    union,
-    union_all,
-)
+from services.recovery.core.model.servers.positions import count_unapplied, get_failover_source, get_received_position
 from services.recovery.core.model.servers.replicate_from import rank_binlog_format
 from services.recovery.core.procedures.candidates.eligibility import (
     RefusedCandidate,
@@ -37,7 +29,7 @@ from services.recovery.core.procedures.candidates.eligibility import (
     why_no_source,
 )
 from services.recovery.core.procedures.candidates.outcome import Outcome, ReplicaSet, predict_outcome
-from services.shared.mysql.gtid import GtidSet
+from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.replication.readiness import MismatchSeverity, readiness_of, text_of
 from services.shared.topology.drift import Use, drift_text, handling_of
 from services.shared.topology.instance import Instance, PromotionRule
@@ -285,13 +277,9 @@ def explain_choice(choice: Choice, chosen: Outcome | None, why_chosen: str = "")
     unreachable_gtids = (
         holding.replicated for key, holding in replica_set.holdings.items() if key not in replica_set.histories
     )
-    only_on_unreachable = subtract(
-        union_all(replica_set.flavor, filter(None, unreachable_gtids)), replica_set.available_gtids
-    )
+    only_on_unreachable = NO_GTIDS.including(*unreachable_gtids) - replica_set.available_gtids
     lacking = {
-        key: union(missing_gtids, subtract_if_known(only_on_unreachable, replica_set.holdings[key].everything))
-        if only_on_unreachable
-        else missing_gtids
+        key: missing_gtids | only_on_unreachable.without(replica_set.holdings[key].everything)
         for key, missing_gtids in replica_set.missing_gtids.items()
     }
     entries = []
@@ -398,9 +386,8 @@ def _build_entry(
     refusal: Refusal | None = None,
     source: InstanceKey | None = None,
 ) -> PromotionCandidate:
-    holding = replica_set.holdings.get(replica.key)
-    gtids = holding.everything if holding is not None else None
-    gtid_texts = ("", "") if gtids is None else (str(gtids), str(lacking[replica.key]))
+    key = replica.key
+    gtid_texts = (str(replica_set.holdings[key].everything), str(lacking[key])) if key in lacking else ("", "")
     return PromotionCandidate(replica.key, verdict, 0, refusal, reason, *gtid_texts, source)
 
 

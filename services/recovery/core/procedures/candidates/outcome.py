@@ -36,19 +36,11 @@ from services.recovery.core.model.servers.positions import (
     ReplicaTransactions,
     classify_transactions,
     find_own_transactions,
-    get_executed,
     get_failover_source,
-    get_purged,
     get_received,
     get_received_position,
     get_unapplied,
     has_applied_relay_log,
-    intersect,
-    make_empty_set,
-    subtract,
-    subtract_if_known,
-    union,
-    union_all,
 )
 from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.procedures.candidates.eligibility import (
@@ -59,7 +51,7 @@ from services.recovery.core.procedures.candidates.eligibility import (
     why_no_source,
 )
 from services.shared.mysql.extra_transactions import Has, logged_alone
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
 from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.drift import Drifts, Use, drift_text
@@ -157,7 +149,7 @@ class ReplicaSet:
         return {
             replica.key: classify_transactions(replica, failed, uuids, single_source_gtids)
             if replica.has_flavor(self.flavor)
-            else ReplicaTransactions(None, None)
+            else ReplicaTransactions()
             for replica in replicas
         }
 
@@ -167,19 +159,16 @@ class ReplicaSet:
         histories = {}
         for replica in self.reachable:
             holding = self.holdings[replica.key]
-            if holding.replicated is None:
-                continue
-            histories[replica.key] = holding.replicated
-            if holding.errant and isinstance(holding.everything, MysqlGtidSet):
+            if holding.replicated.is_known:
                 # Discovery reports the transactions that a primary lost in a crash as errant.
-                written = holding.everything.only_uuids(filter(None, [self.failed.server_uuid]))
-                histories[replica.key] = union(holding.replicated, written)
+                written = holding.errant and holding.everything.only_uuids(filter(None, [self.failed.server_uuid]))
+                histories[replica.key] = holding.replicated.including(written)
         return histories
 
     @cached_property
     def available_gtids(self) -> GtidSet:
         """All transactions of the primary that reachable replicas have."""
-        return union_all(self.flavor, self.histories.values())
+        return NO_GTIDS.including(*self.histories.values())
 
     @cached_property
     def has_complete_replica(self) -> bool:
@@ -204,7 +193,7 @@ class ReplicaSet:
     def missing_gtids(self) -> Mapping[InstanceKey, GtidSet]:
         """The available transactions that each direct replica lacks, if its position is known."""
         gtids_by_replica = ((key, holding.everything) for key, holding in self.holdings.items())
-        return {key: subtract(self.available_gtids, gtids) for key, gtids in gtids_by_replica if gtids is not None}
+        return {key: self.available_gtids - gtids for key, gtids in gtids_by_replica if gtids.is_known}
 
     def measure_gap(self, replica: Instance) -> int | None:
         """Return how far a direct replica is behind the most advanced one; None = unknown.
@@ -273,7 +262,7 @@ class Outcome:
     candidate: Instance
     donor: Instance | None
     drift: Drifts
-    gtids: GtidSet | None
+    gtids: GtidSet
     behind: int
     sources: Mapping[InstanceKey, InstanceKey]
     lost: Mapping[InstanceKey, str]
@@ -301,8 +290,8 @@ def predict_outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
                 sources[replica.key] = donor.key
                 del lost[replica.key]
 
-    if gtids is not None and replica_set.by_gtid and replica_set.available_gtids:
-        behind = subtract(replica_set.available_gtids, gtids).count()
+    if gtids.is_known and replica_set.by_gtid and replica_set.available_gtids:
+        behind = (replica_set.available_gtids - gtids).count()
     elif replica_set.is_switchover:  # The candidate first gets everything from the primary.
         behind = 0
     else:
@@ -324,7 +313,7 @@ def predict_outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
 # Transactions that the candidate gets.
 
 
-def _choose_donor(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instance | None, GtidSet | None]:
+def _choose_donor(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instance | None, GtidSet]:
     """Return the donor that gives a candidate the most, and the transactions that the candidate then has.
 
     The donor is None if the candidate needs none, or no usable replica would give it more. The transactions are None if
@@ -332,35 +321,32 @@ def _choose_donor(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instanc
     """
     if candidate.key not in replica_set.holdings:  # An indirect replica continues to read from its source.
         source = next(replica for replica in replica_set.replicas if replica.key in candidate.sources)
-        own_gtids = get_executed(candidate)
-        return source, _add_donor_gtids(replica_set, candidate, own_gtids, source) if own_gtids is not None else None
+        return source, _add_donor_gtids(replica_set, candidate, candidate.executed_gtids, source)
     own_gtids = replica_set.holdings[candidate.key].everything
-    if own_gtids is None or not replica_set.by_gtid or not replica_set.missing_gtids[candidate.key]:
+    if not replica_set.by_gtid or not replica_set.missing_gtids.get(candidate.key):
         return None, own_gtids
     if replica_set.is_switchover:
-        return None, union(own_gtids, replica_set.available_gtids)
+        return None, own_gtids | replica_set.available_gtids
     if candidate.key in replica_set.without_donor:
         return None, own_gtids
 
     def rank_donor(donor: Instance) -> tuple[object, ...]:
-        gain = subtract(replica_set.histories[donor.key], own_gtids).count()
+        gain = (replica_set.histories[donor.key] - own_gtids).count()
         has_drift = bool(get_drift_from_donor(donor, candidate, replica_set.cluster))
         has_errant, is_stopped = bool(replica_set.holdings[donor.key].errant), donor.key in replica_set.stopped
         return -gain, has_drift, has_errant, is_stopped, replica_set.is_slow(donor), donor.key
 
     best: tuple[Instance | None, GtidSet] = None, own_gtids
     ahead = (
-        replica
-        for replica in replica_set.reachable
-        if subtract(replica_set.histories.get(replica.key, own_gtids), own_gtids)
+        replica for replica in replica_set.reachable if replica_set.histories.get(replica.key, NO_GTIDS) - own_gtids
     )
     for donor in sorted(ahead, key=rank_donor):
-        missing_count = subtract(replica_set.available_gtids, best[1]).count()
+        missing_count = (replica_set.available_gtids - best[1]).count()
         if not missing_count:
             break
         if not why_no_donor(donor, candidate, replica_set.failed, replica_set.cluster):
             combined_gtids = _add_donor_gtids(replica_set, candidate, own_gtids, donor)
-            if subtract(replica_set.available_gtids, combined_gtids).count() < missing_count:
+            if (replica_set.available_gtids - combined_gtids).count() < missing_count:
                 best = donor, combined_gtids
     return best
 
@@ -370,11 +356,11 @@ def _add_donor_gtids(replica_set: ReplicaSet, candidate: Instance, own_gtids: Gt
 
     The donor's relay log counts only if the donor will apply it, and can then replicate from the candidate.
     """
-    donor_gtids = replica_set.holdings[donor.key].everything or own_gtids
-    combined_gtids = union(own_gtids, donor_gtids)
+    donor_gtids = replica_set.holdings[donor.key].everything.or_empty() or own_gtids
+    combined_gtids = own_gtids | donor_gtids
     if _waits_for_relay_log(replica_set, donor) and not _why_lost(replica_set, donor, candidate, combined_gtids):
         return combined_gtids
-    return union(own_gtids, subtract_if_known(donor_gtids, get_unapplied(donor, replica_set.failed.key)))
+    return own_gtids | donor_gtids.without(get_unapplied(donor, replica_set.failed.key))
 
 
 def can_pass_on_last_write(replica_set: ReplicaSet, replica: Instance, outcome: Outcome) -> bool:
@@ -439,7 +425,7 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
     if cluster.why_banned(donor) and (donor.errant_gtid_set or isinstance(find_own_transactions(donor, primary), Has)):
         return "its errant transactions would spread"
     candidate_gtids = get_received(candidate, candidate.channels[0].source)
-    if purged_gtids := subtract_if_known(get_purged(donor) or make_empty_set(Flavor.MYSQL), candidate_gtids):
+    if purged_gtids := donor.purged_gtids.without(candidate_gtids).or_empty():
         return f"it has purged {purged_gtids}"
     # `why_not_replicate_from` judges a permanent source. A donor's version and delay do not matter for a catch-up, so
     # they are neutralized. So is its binary log format: if the candidate rejects row events, the failover changes the
@@ -461,7 +447,7 @@ def _why_lost(
     replica_set: ReplicaSet,
     replica: Instance,
     source: Instance,
-    source_gtids: GtidSet | None,
+    source_gtids: GtidSet,
     *,
     stays_replica: bool = False,
 ) -> str:
@@ -480,7 +466,7 @@ def _why_lost(
         return f"cannot replicate from {source.key}: {refusal}"
     if not replica_set.by_gtid:
         return "" if replica_set.is_switchover else _why_no_file_position(replica_set, replica, source)
-    if diverged := why_diverged(replica_set.holdings[replica.key], ReplicaTransactions(source_gtids, None), source):
+    if diverged := why_diverged(replica_set.holdings[replica.key], source, source_gtids):
         return diverged
     if only_relayed := find_only_in_relay_log(replica, failed, source if source.logs_what_it_replicates else None):
         lag, limit = replica.lag_behind(failed), replica_set.policy.reasonable_maintenance_lag
@@ -490,21 +476,18 @@ def _why_lost(
     return ""
 
 
-def find_only_in_relay_log(replica: Instance, old_source: InstanceKey, new_source: Instance | None) -> GtidSet | None:
+def find_only_in_relay_log(replica: Instance, old_source: InstanceKey, new_source: Instance | None) -> GtidSet:
     """Return the unapplied transactions of a replica that its next source has purged: it must apply them first.
 
     Args:
         new_source: None if the next source has logged none of these transactions.
     """
-    purged_gtids = get_purged(new_source) if new_source is not None else None
-    if new_source is not None and not purged_gtids:
-        return None
-    unapplied_gtids = get_unapplied(replica, old_source)
-    return (
-        intersect(unapplied_gtids, purged_gtids)
-        if unapplied_gtids and purged_gtids is not None and type(purged_gtids) is type(unapplied_gtids)
-        else unapplied_gtids
-    )
+    if new_source is not None and not new_source.purged_gtids.or_empty():
+        return NO_GTIDS
+    unapplied_gtids = get_unapplied(replica, old_source).or_empty()
+    if new_source is not None and (purged_gtids := unapplied_gtids & new_source.purged_gtids).is_known:
+        return purged_gtids
+    return unapplied_gtids
 
 
 def _why_no_file_position(replica_set: ReplicaSet, replica: Instance, chosen: Instance) -> str:
@@ -522,25 +505,22 @@ def _why_no_file_position(replica_set: ReplicaSet, replica: Instance, chosen: In
     return why and f"is at a different position than {chosen.key}, and cannot follow it without GTID: {why}"
 
 
-def why_diverged(replica_holding: ReplicaTransactions, source_holding: ReplicaTransactions, source: Instance) -> str:
+def why_diverged(replica_holding: ReplicaTransactions, source: Instance, source_gtids: GtidSet) -> str:
     """Return why a replica's GTIDs keep it from replicating from `source`, or "" if they do not."""
-    if replica_holding.everything is None or replica_holding.replicated is None or source_holding.everything is None:
+    if not (extra_gtids := replica_holding.replicated - source_gtids).is_known:
         return "its position could not be read"
-    extra_gtids = subtract(replica_holding.replicated, source_holding.everything)
     if extra_gtids:
         return f"it has transactions that {source.key} lacks: {extra_gtids}"
     if source.channels_in_use and not source.logs_what_it_replicates:  # It can send none of its present transactions.
-        if unlogged_gtids := subtract(source_holding.everything, replica_holding.everything):
+        if unlogged_gtids := source_gtids - replica_holding.everything:
             return (
                 f"cannot replicate from {source.key}, which does not log replicated changes, such as {unlogged_gtids},"
                 " which it lacks"
             )
-    elif (purged_gtids := get_purged(source)) is None or subtract(purged_gtids, replica_holding.everything):
+    elif not replica_holding.everything.has_reached(source.purged_gtids):
         return f"cannot replicate from {source.key}, which has purged transactions it lacks"
-    if isinstance(replica_holding.everything, MariadbGtidSet) and isinstance(source_holding.everything, MariadbGtidSet):
-        diverged_domains = replica_holding.everything.parted_domains(source_holding.everything)
-        if diverged_domains:
-            return f"its history has diverged from that of {source.key} in domain {min(diverged_domains)}"
+    if diverged_domains := replica_holding.everything.parted_domains(source_gtids):
+        return f"its history has diverged from that of {source.key} in domain {min(diverged_domains)}"
     return ""
 
 

@@ -199,4 +199,4 @@ def _unite_received(primary: Instance, connected: Sequence[tuple[Instance, Repli
     single_source = (channel.received_gtid_set for replica, channel in connected if len(replica.channels) == 1)
     own = MariadbGtidSet.parse(",".join(filter(None, (primary.served_gtid_set, *single_source))))
     gtids = MariadbGtidSet.parse(received)
-    return str(gtids.without_domains(gtids.domains() - own.domains()))
+    return str(gtids.only_domains(own.domains()))

@@ -24,7 +24,6 @@ from services.recovery.core.model.operations import (
     WaitForPosition,
     WaitForTransactions,
 )
-from services.recovery.core.model.servers.positions import get_executed, subtract
 from services.recovery.core.model.step import Step
 from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.changes.context import ChangeContext, GtidReadiness
@@ -165,7 +164,7 @@ def _check_positioning(context: ChangeContext, replica: Instance, channel: Repli
     """Check that the GTIDs of a replica describe its place in the log of its source."""
     check_channel_settings(replica, channel)
     check_gtid_sets(context.snapshot, replica, context.get_responding(channel.source), channel.source)
-    replica_gtids, gtid_state = get_executed(replica), replica.mariadb_gtid_state
+    replica_gtids, gtid_state = replica.executed_gtids, replica.mariadb_gtid_state
     if not isinstance(replica_gtids, MariadbGtidSet) or gtid_state is None:
         return
     if len(replica.channels) > 1 or replica.upstreams:
@@ -174,7 +173,7 @@ def _check_positioning(context: ChangeContext, replica: Instance, channel: Repli
             f"{replica.key} has several channels, which share one GTID position: if each source has a gtid_domain_id"
             f" of its own, switch each channel to GTID separately",
         )
-    if own_gtids := subtract(replica_gtids, MariadbGtidSet.parse(gtid_state.replica_position)):
+    if own_gtids := replica_gtids - replica.gtids_in(gtid_state.replica_position):
         raise Refused(
             ChangeRefusal.POSITION_UNKNOWN,
             f"gtid_slave_pos of {replica.key} lacks {own_gtids}, which it has written itself, so it would fetch"

@@ -22,7 +22,6 @@ from services.recovery.core.model.operations import (
     WaitForClients,
     dialect_of,
 )
-from services.recovery.core.model.servers.positions import get_executed, subtract
 from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.safety.durability import plan_semi_sync_before_writes
@@ -41,16 +40,13 @@ def find_transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:
     """Return the requested errant transactions, or raise `Refused`."""
     replica = context.instance
     primary = _require_writable_primary(context, replica)
-    replica_gtids, primary_gtids = get_executed(replica), get_executed(primary)
-    if not isinstance(replica_gtids, MysqlGtidSet) or not isinstance(primary_gtids, MysqlGtidSet):
+    # The primary is still writable: transactions with its UUID are being replicated, and never errant.
+    errant_gtids = (replica.executed_gtids - primary.executed_gtids).without_writer(primary)
+    if not isinstance(errant_gtids, MysqlGtidSet):
         raise Refused(
             ChangeRefusal.UNSUPPORTED,
             f"empty transactions need MySQL GTIDs, and cannot be injected in MariaDB: {replica.key} needs a rebuild",
         )
-    errant_gtids = subtract(replica_gtids, primary_gtids)
-    assert isinstance(errant_gtids, MysqlGtidSet)
-    # The primary is still writable: transactions with its UUID are being replicated, and never errant.
-    errant_gtids = errant_gtids.without_uuids((primary.server_uuid,))
     chosen_gtids = _select_requested_gtids(context, replica, errant_gtids)
     if not chosen_gtids:
         raise Refused(
@@ -112,7 +108,7 @@ def _select_requested_gtids(context: ChangeContext, replica: Instance, errant_gt
         chosen_gtids = MysqlGtidSet.parse(requested_text)
     except GtidFormatError as error:
         raise Refused(ChangeRefusal.NOT_ERRANT, str(error)) from None
-    if not chosen_gtids.issubset(errant_gtids):
+    if not errant_gtids.contains(chosen_gtids):
         raise Refused(ChangeRefusal.NOT_ERRANT, f"{replica.key}: {chosen_gtids - errant_gtids} is not errant")
     return chosen_gtids
 

@@ -9,19 +9,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import replace
-from functools import reduce
 from uuid import UUID
 
 from services.recovery.core.model.cluster.situation import Situation, as_unreachable, instance_of
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
-from services.recovery.core.model.servers.positions import (
-    get_executed,
-    get_received,
-    subtract,
-    subtract_if_known,
-    union,
-)
+from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.step import RecoveryKind, StepState, number_steps
 from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.core.procedures.planning import plan_recovery
@@ -147,28 +140,24 @@ def _align_readings(situation: Situation, *, crashes: bool) -> Iterator[Instance
     Args:
         crashes: The dry run assumes that the primary crashes now.
     """
-    primary, primary_gtids = situation.primary, get_executed(situation.primary)
+    primary, primary_gtids = situation.primary, situation.primary.executed_gtids
     is_replaced = situation.kind.begins_with_freeze or situation.kind is RecoveryKind.SWITCHOVER
-    if not is_replaced or not (crashes or primary.takes_writes) or primary_gtids is None:
+    if not is_replaced or not (crashes or primary.takes_writes) or not primary_gtids.is_known:
         return
     # A live primary gets the transactions that it only seems to lack, as in the example.
     if not crashes:
-        yield replace(
-            primary,
-            executed_gtid_set=str(
-                reduce(union, find_abandoned(situation, primary, with_imports=True).values(), primary_gtids)
-            ),
-        )
+        abandoned_gtids = find_abandoned(situation, primary, with_imports=True).values()
+        yield replace(primary, executed_gtid_set=str(primary_gtids.including(*abandoned_gtids)))
         return
     # If no replica had received a transaction when it was read, that transaction was either not acknowledged, or has
     # arrived since. So it does not count as lost.
     in_flight = primary_gtids
     for member in situation.servers:
         if primary.key in member.sources:
-            in_flight = subtract_if_known(in_flight, get_received(member, primary.key))
+            in_flight = in_flight.without(get_received(member, primary.key))
         elif member.sources and member.key != primary.key:  # An indirect replica cannot be ahead of its source.
             channels = tuple(replace(channel, received_gtid_set="") for channel in member.channels)
             yield replace(member, executed_gtid_set="", channels=channels)
     yield as_unreachable(
-        replace(primary, executed_gtid_set=str(subtract(primary_gtids, in_flight))), "it is assumed to have crashed"
+        replace(primary, executed_gtid_set=str(primary_gtids - in_flight)), "it is assumed to have crashed"
     )

@@ -25,7 +25,7 @@ from services.recovery.core.model.cluster.situation import Situation, describe_u
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.planned_work import DrainedServer
-from services.recovery.core.model.servers.positions import get_executed, get_received, subtract_if_known
+from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.candidates.outcome import why_no_acknowledger
 from services.recovery.core.procedures.planned_work.moves import (
@@ -479,11 +479,8 @@ def _has_caught_up(context: JobContext, replica: Instance, channel: ReplicationC
     if mark is None:  # A source outside the cluster is not read.
         return context.server(channel.source).cluster_id != context.record.cluster_id
     if channel.gtid_positioning and not replica.has_filters:
-        source_gtids, replica_gtids = (
-            get_executed(mark),
-            get_received(replica, channel.source) if channel.sql_delay else get_executed(replica),
-        )
-        return source_gtids is not None and not subtract_if_known(source_gtids, replica_gtids)
+        replica_gtids = get_received(replica, channel.source) if channel.sql_delay else replica.executed_gtids
+        return not mark.executed_gtids.without(replica_gtids)
     position = channel.read_position if channel.sql_delay else channel.executed_position
     return position is not None and mark.binlog_position is not None and not mark.binlog_position.follows(position)
 

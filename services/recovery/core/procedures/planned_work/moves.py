@@ -15,10 +15,8 @@ from services.recovery.core.model.cluster.errant import ErrantContent, may_have_
 from services.recovery.core.model.cluster.situation import Situation, instance_of
 from services.recovery.core.model.planned_work import DrainedServer, PlannedWork
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.servers.positions import get_executed
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.software import Software
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -92,17 +90,12 @@ class JobContext:
         is_read = replica.responds and self.primary.responds
         if not (is_read and self._is_reconciled_replica(replica)):
             return None
-        replica_gtids, primary_gtids, discovered_replica = (
-            get_executed(replica),
-            get_executed(self.primary),
-            instance_of(self.discovered, replica.key),
-        )
-        if not isinstance(replica_gtids, MysqlGtidSet) or not isinstance(primary_gtids, MysqlGtidSet):
+        own_gtids = (replica.executed_gtids - self.primary.executed_gtids).only_uuids([replica.server_uuid])
+        if not own_gtids.is_known:
             return None
-        extra_gtids = replica_gtids - primary_gtids
+        discovered_replica = instance_of(self.discovered, replica.key)
         # Discovery may not have reported the replica's own transactions as errant yet.
-        has_own_gtids = extra_gtids != extra_gtids.without_uuids([replica.server_uuid])
-        is_unreported = has_own_gtids and not discovered_replica.errant_gtid_set
+        is_unreported = own_gtids and not discovered_replica.errant_gtid_set
         if is_unreported or may_have_harmless_errant(discovered_replica, self.errant_content(discovered_replica)):
             return Waiting(
                 f"{replica.key} has errant transactions, which are injected if they change no data", replica.key

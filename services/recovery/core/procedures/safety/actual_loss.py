@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.servers.positions import make_empty_set
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.model.steps.fence import FenceResult
 from services.recovery.core.procedures.safety.loss import why_incomparable
@@ -21,11 +19,10 @@ from services.recovery.core.procedures.safety.unacknowledged import (
     classify_errant,
     is_same_classification,
 )
-from services.shared.mysql.extra_transactions import Has, Unknown, compare, is_within, lost_own
-from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet
+from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost_own
+from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
 
 
 def measure_actual_loss(
@@ -53,9 +50,7 @@ def measure_actual_loss(
 
     assert former is not None
     assert primary is not None
-    extra_gtids = (
-        comparison.transactions if isinstance(comparison, Has) else make_empty_set(former.flavor or Flavor.MYSQL)
-    )
+    extra_gtids = comparison.transactions if isinstance(comparison, Has) else NO_GTIDS
     if fence.still_written:
         state, proof = LossState.UNKNOWN, "some accounts can still write to the former primary"
     elif former.settings is not None and not former.flushes_each_commit:
@@ -73,7 +68,7 @@ def measure_actual_loss(
         extra is not None
         and extra_gtids
         and former.setback is None
-        and is_within(extra_gtids, extra.never_acknowledged)
+        and GtidSet.recorded(extra.never_acknowledged).has_reached(extra_gtids)
     ):
         extra = ExtraTransactions(str(extra_gtids), reason=extra.reason)
     elif extra is None or not is_same_classification(extra, extra_gtids):
@@ -116,9 +111,8 @@ def correct_loss(expected: Loss | None, actual: Loss) -> Loss:
         actual = replace(
             actual, rivals=rivals, primary_gtid_set=_join_gtid_sets(expected.of_primary, actual.of_primary)
         )
-    for kind in (MysqlGtidSet, MariadbGtidSet):
-        with suppress(GtidFormatError):
-            return replace(actual, gtid_set=str(kind.parse(f"{expected.gtid_set},{actual.gtid_set}")))
+    if (lost_gtids := GtidSet.recorded(expected.gtid_set, actual.gtid_set)).is_known:
+        return replace(actual, gtid_set=str(lost_gtids))
     return replace(actual, state=LossState.UNKNOWN)
 
 
@@ -180,11 +174,7 @@ def has_lost_only_unacknowledged(failover: Recovery) -> bool:
     loss, extra = failover.loss, failover.extra
     if loss is None or extra is None or not (extra.harmless and extra.never_acknowledged):
         return False
-    for kind in (MysqlGtidSet, MariadbGtidSet):
-        with suppress(GtidFormatError):
-            if is_within(kind.parse(loss.gtid_set), extra.never_acknowledged):
-                return True
-    return False
+    return GtidSet.recorded(extra.never_acknowledged).has_reached(GtidSet.recorded(loss.gtid_set))
 
 
 def _join_gtid_sets(*gtid_sets: str) -> str:

@@ -23,18 +23,9 @@ from typing import Final
 from services.recovery.core.model.binary_logs import LogDisk, LogFile, RunningCopy
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.member import Member
-from services.recovery.core.model.servers.positions import (
-    find_gtids_from_other_sources,
-    get_executed,
-    intersect,
-    intersect_if_known,
-    subtract,
-    try_parse_gtids,
-    union,
-    without_own_gtids,
-)
+from services.recovery.core.model.servers.positions import find_gtids_from_other_sources
 from services.shared.mysql.extra_transactions import find_missing_by_writer, gtid_state_of, newest_by_server
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
+from services.shared.mysql.gtid import NO_GTIDS, UNKNOWN_GTIDS, GtidSet, MariadbGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -115,31 +106,31 @@ def find_needs(
 def find_backlog(replica: Instance, source_logs: Sequence[LogFile]) -> Sequence[LogFile]:
     """Return the binary logs of its source that a replica has yet to apply; none if it cannot catch up from them."""
     heads, applied = _parse_earlier_gtids(replica, source_logs), _get_applied_gtids(replica, None)
-    if not heads or heads[0] is None or applied is None or subtract(heads[0], applied):
+    if not heads or not applied.has_reached(heads[0]):
         return ()
     return source_logs[_count_by_gtid(applied, heads) :]
 
 
-def _parse_earlier_gtids(server: Instance, logs: Sequence[LogFile]) -> list[GtidSet | None]:
+def _parse_earlier_gtids(server: Instance, logs: Sequence[LogFile]) -> list[GtidSet]:
     """Return the GTID set before each file, up to the first file for which it is unknown."""
-    heads = (None if log.earlier_gtids is None else try_parse_gtids(server.flavor, log.earlier_gtids) for log in logs)
-    return list(takewhile(lambda head: head is not None, heads))
+    heads = (UNKNOWN_GTIDS if log.earlier_gtids is None else server.gtids_in(log.earlier_gtids) for log in logs)
+    return list(takewhile(lambda head: head.is_known, heads))
 
 
-def _find_need_of_copy(copy: RunningCopy, server: Instance, heads: Sequence[GtidSet | None]) -> Need:
+def _find_need_of_copy(copy: RunningCopy, server: Instance, heads: Sequence[GtidSet]) -> Need:
     """Return the need of a running copy.
 
     A copy by agents reads its position from a file of the donor. So the file that ends at `donor_gtids` is kept, too.
 
     Giving up a copy often costs nothing, because it takes its snapshot at the end of the transfer.
     """
-    copied = None if copy.donor_gtids is None else try_parse_gtids(server.flavor, copy.donor_gtids)
-    earlier = [head for head in heads if head is not None and copied is not None and subtract(copied, head)]
+    copied = UNKNOWN_GTIDS if copy.donor_gtids is None else server.gtids_in(copy.donor_gtids)
+    earlier = [head for head in heads if not head.has_reached(copied)]
     return Need(copy.server, _count_by_gtid(copied, earlier), "is being rebuilt", may_give_up=True)
 
 
 def _find_needs_of_discovered(
-    cluster: Cluster, server: Instance, logs: Sequence[LogFile], gtids_before_files: Sequence[GtidSet | None]
+    cluster: Cluster, server: Instance, logs: Sequence[LogFile], gtids_before_files: Sequence[GtidSet]
 ) -> Iterator[Need]:
     """Yield the needs of the other members, and of the discovered servers that may replicate from `server`.
 
@@ -164,12 +155,10 @@ def _find_needs_of_discovered(
             continue  # Galera does not replicate through binary logs.
         elif server.allows_anonymous:  # Without GTIDs, its position in the logs of this server is unknown.
             count = len(logs) if _is_working(other) else 0
-        elif _is_stranded(cluster, other, member, gtids_before_files[0] if gtids_before_files else None):
+        elif _is_stranded(cluster, other, member, gtids_before_files[0] if gtids_before_files else UNKNOWN_GTIDS):
             continue
         else:
-            unneeded = _get_applied_gtids(other, member)
-            if channel is None and type(unneeded) is type(foreign_gtids) and unneeded is not None and foreign_gtids:
-                unneeded = union(unneeded, foreign_gtids)
+            unneeded = _get_applied_gtids(other, member).including(foreign_gtids if channel is None else NO_GTIDS)
             count = _count_by_gtid(unneeded, gtids_before_files)
         may_give_up = not _is_working(other) if member is None else _may_give_up(member)
         yield Need(other.key, count, _describe_need(cluster, other), may_give_up)
@@ -198,8 +187,7 @@ def _find_needs_of_other_histories(cluster: Cluster, server: Instance, logs: Seq
 
 def _count_shared_logs(cluster: Cluster, server: Instance, other: Instance, logs: Sequence[LogFile]) -> int:
     """Return how many files of a MariaDB server have only transactions that another one has from the same writer."""
-    foreign_gtids, other_state = _find_foreign_gtids(cluster, server), gtid_state_of(other)
-    foreign_domains = foreign_gtids.domains() if isinstance(foreign_gtids, MariadbGtidSet) else ()
+    foreign_domains, other_state = _find_foreign_gtids(cluster, server).domains(), gtid_state_of(other)
     purged, known = newest_by_server(logs[0].earlier_gtids or ""), newest_by_server(other_state)
     # A primary that was made from a backup has no record of earlier writers. Of a replica in service, a write of its
     # own would have been recorded as drift.
@@ -216,8 +204,8 @@ def _count_shared_logs(cluster: Cluster, server: Instance, other: Instance, logs
     return next((index for index, log in enumerate(logs) if has_missing_before(log)), len(logs)) - 1
 
 
-def _find_foreign_gtids(cluster: Cluster, server: Instance) -> GtidSet | None:
-    """Return what a replica of several clusters has from the others; None if that is unknown, or it has one source.
+def _find_foreign_gtids(cluster: Cluster, server: Instance) -> GtidSet:
+    """Return what a replica of several clusters has from the others; empty if it has one source.
 
     The members of this cluster never get these transactions, so waiting for them would keep the logs for ever. The
     replica's own transactions are not included: they are errant, and their logs are kept.
@@ -225,9 +213,8 @@ def _find_foreign_gtids(cluster: Cluster, server: Instance) -> GtidSet | None:
     primary = cluster.primary.instance if cluster.primary is not None else None
     source = next((member.key for member in cluster.members if member.key in server.sources), None)
     if len(server.channels) < 2 or primary is None or source is None or primary.key == server.key:
-        return None
-    gtids = find_gtids_from_other_sources(server, source, [get_executed(primary)])
-    return None if gtids is None else without_own_gtids(gtids, server)
+        return NO_GTIDS
+    return find_gtids_from_other_sources(server, source, [primary.executed_gtids]).without_writer(server)
 
 
 def _is_working(server: Instance) -> bool:
@@ -265,38 +252,32 @@ def _count_by_position(channel: ReplicationChannel, logs: Sequence[LogFile]) -> 
     return next((index for index, log in enumerate(logs) if position and log.name == position.file), 0)
 
 
-def _count_by_gtid(applied: GtidSet | None, gtids_before_files: Sequence[GtidSet | None]) -> int:
+def _count_by_gtid(applied: GtidSet, gtids_before_files: Sequence[GtidSet]) -> int:
     """Return how many files have only applied transactions; `gtids_before_files` has the GTIDs before each file."""
-    if applied is None or not gtids_before_files or (purged := gtids_before_files[0]) is None:
+    if not gtids_before_files or not (unneeded_gtids := applied | gtids_before_files[0]).is_known:
         return 0
-    unneeded_gtids = union(applied, purged)
-    return (
-        # The sets only grow, so a binary search finds the first one with a needed GTID. The file before that set is the
-        # first needed file.
-        bisect_left(gtids_before_files, True, key=lambda gtids: gtids is None or bool(subtract(gtids, unneeded_gtids)))
-        - 1
-    )
+    # The sets only grow, so a binary search finds the first one with a needed GTID. The file before that set is the
+    # first needed file.
+    return bisect_left(gtids_before_files, True, key=lambda gtids: not unneeded_gtids.has_reached(gtids)) - 1
 
 
-def _get_applied_gtids(server: Instance, member: Member | None) -> GtidSet | None:
-    """Return the transactions that a server will not request from a source again; None = unknown.
+def _get_applied_gtids(server: Instance, member: Member | None) -> GtidSet:
+    """Return the transactions that a server will not request from a source again.
 
     MariaDB's position is one number for each domain, which a server's own writes also raise. A former primary at 105,
     whose successor continued from 100, needs the successor's 101.
     """
-    applied, state = get_executed(server), server.mariadb_gtid_state
+    applied, state = server.executed_gtids, server.mariadb_gtid_state
     if not isinstance(applied, MariadbGtidSet) or (member is not None and member.role is Role.PRIMARY):
         return applied
     if member is not None and member.role in (Role.DEPOSED, Role.FENCED) and member.record.position:
-        inherited = try_parse_gtids(server.flavor, member.record.position)
-        return None if inherited is None else intersect(applied, inherited)
+        return applied & server.gtids_in(member.record.position)
     if state is None or not server.sources or server.writable:
         return applied
-    replicated = try_parse_gtids(server.flavor, state.replica_position)
-    return None if replicated is None else union(applied.without_servers([server.server_id]), replicated)
+    return applied.without_writer(server) | server.gtids_in(state.replica_position)
 
 
-def _is_stranded(cluster: Cluster, server: Instance, member: Member | None, purged: GtidSet | None) -> bool:
+def _is_stranded(cluster: Cluster, server: Instance, member: Member | None, purged: GtidSet) -> bool:
     """Return whether a server already lacks purged transactions, so that the remaining files cannot help it.
 
     The last reading of an unreachable server may be much older than its data, for example after a restart of all nodes.
@@ -308,8 +289,7 @@ def _is_stranded(cluster: Cluster, server: Instance, member: Member | None, purg
     if primary is None or not (not server.replicating if server.responds else is_given_up):
         return False
     # Purged errant transactions do not count: every other member lacks them.
-    purged_gtids, applied = intersect_if_known(purged, get_executed(primary)), _get_applied_gtids(server, member)
-    return purged_gtids is not None and applied is not None and bool(subtract(purged_gtids, applied))
+    return bool(((purged & primary.executed_gtids) - _get_applied_gtids(server, member)).or_empty())
 
 
 def _may_give_up(member: Member) -> bool:

@@ -29,7 +29,7 @@ from typing import Final
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import Degrade, EndDegradation
-from services.recovery.core.model.servers.positions import get_executed, get_received, has_received, subtract_if_known
+from services.recovery.core.model.servers.positions import get_received, has_received
 from services.recovery.core.model.step import StepState
 from services.recovery.core.procedures.safety.durability import (
     get_enforced_durability,
@@ -104,17 +104,16 @@ def _why_unreplicated(situation: Situation) -> str:
     others = {server.key: server for server in situation.servers if server.key != primary.key}
     if not all(key in others and others[key].responds for key in cluster.acknowledgers - {primary.key}):
         return ""
-    unreplicated_gtids = get_executed(situation.as_writer(primary))
+    unreplicated_gtids = situation.as_writer(primary).executed_gtids
     # MySQL's executed set has only completed commits. MariaDB's position also has waiting ones, so there the file
     # position of the last completed commit must show a gap first.
     if isinstance(unreplicated_gtids, MysqlGtidSet):
         unreplicated_gtids = unreplicated_gtids.only_uuids([primary.server_uuid])
     elif primary.semi_sync.committed_position is None or has_replicated_commits(situation):
         return ""
-    for server in others.values():
-        unreplicated_gtids = unreplicated_gtids and subtract_if_known(
-            unreplicated_gtids, get_received(server, primary.key)
-        )
+    unreplicated_gtids = unreplicated_gtids.or_empty().without(
+        *(get_received(other, primary.key) for other in others.values())
+    )
     return f"{primary.key} has completed commits that no replica has received" if unreplicated_gtids else ""
 
 

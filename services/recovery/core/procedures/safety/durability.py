@@ -19,7 +19,7 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import Degrade, SetSemiSync
-from services.recovery.core.model.servers.positions import get_executed, get_received, has_received, subtract_if_known
+from services.recovery.core.model.servers.positions import has_received, has_received_all
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.procedures.candidates.outcome import ReplicaSet, why_no_acknowledger
 from services.recovery.core.procedures.candidates.worst_case import WeaknessKind, find_weaknesses, level_positions
@@ -455,12 +455,8 @@ def _is_replicated(situation: Situation) -> bool:
     2. If primacy stored the state as strict now, a failover to db2 would rely on semi-sync, which never covered 91 to
        100. So primacy first waits until db2 has received 100.
     """
-    primary, primary_gtids = situation.primary, get_executed(situation.primary)
-    replicas = (replica for replica in situation.direct_replicas if replica.is_acknowledging)
-    complete_count = sum(
-        primary_gtids is not None and not subtract_if_known(primary_gtids, get_received(replica, primary.key))
-        for replica in replicas
-    )
+    primary, replicas = situation.primary, situation.direct_replicas
+    complete_count = sum(has_received_all(replica, primary) for replica in replicas if replica.is_acknowledging)
     return complete_count >= primary.semi_sync.wait_count
 
 

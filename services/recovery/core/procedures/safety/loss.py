@@ -9,10 +9,8 @@ In the examples, db1 is the old primary, and db2 and db3 are its replicas.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
-from functools import reduce
 from typing import Final
 
 from services.recovery.core.model.cluster.cluster import Cluster
@@ -24,14 +22,7 @@ from services.recovery.core.model.plan import (
     LossState,
     RivalTransactions,
 )
-from services.recovery.core.model.servers.positions import (
-    ReplicaTransactions,
-    find_own_transactions,
-    get_executed,
-    intersect,
-    subtract,
-    union,
-)
+from services.recovery.core.model.servers.positions import ReplicaTransactions, find_own_transactions
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.procedures.safety.log_order import find_lowered_gtid, may_repeat_gtids
 from services.recovery.core.procedures.safety.loss_bounds import (
@@ -41,9 +32,8 @@ from services.recovery.core.procedures.safety.loss_bounds import (
     with_previous_reading,
 )
 from services.recovery.core.procedures.safety.no_avoidable_loss import find_abandoned, shows_waiting_commits
-from services.recovery.core.procedures.safety.unacknowledged import parse_like
-from services.shared.mysql.extra_transactions import Has, Unknown, without_writer
-from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.mysql.extra_transactions import Has, Unknown
+from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.topology.drift import drift_text, why_loss_hidden
 from services.shared.topology.instance import Instance
@@ -63,7 +53,7 @@ def estimate_loss(
     """
     if holdings is None:
         reason = "without GTID the transactions of the failed primary are not known"
-    elif (successor_gtids := holdings[successor.key].everything) is None:
+    elif not (successor_gtids := holdings[successor.key].everything).is_known:
         reason = "the position of the new primary could not be read"
     else:
         loss = _estimate_primary_loss(situation, successor, holdings, successor_gtids)
@@ -135,7 +125,7 @@ def _estimate_primary_loss(
     rescue = situation.rescue
     if rescue is None or loss.state is LossState.PROVEN_NONE:
         return loss
-    if rescue.offer is not None and type(rescue.logged) is type(successor_gtids):
+    if rescue.offer is not None and (rescue.logged - successor_gtids).is_known:
         # The log also has commits that were never acknowledged, so semi-sync may prove a smaller loss.
         loss_by_log = _compute_loss(
             *bound_by_binary_log(situation, rescue, rescue.offer),
@@ -170,7 +160,7 @@ def _add_contender_writes(loss: Loss, situation: Situation, successor: Instance,
             else find_own_transactions(contender, caught_up)
         ):
             case Has(own_gtids):
-                lost_gtids = union(parse_like(own_gtids, loss.gtid_set) or own_gtids, own_gtids)
+                lost_gtids = own_gtids.including(GtidSet.recorded(loss.gtid_set))
                 doubt = f"{key} may have been promoted, and has {own_gtids}, which the new primary lacks"
                 rivals = (*loss.rivals, RivalTransactions(key, contender.server_uuid, str(own_gtids)))
                 loss = replace(loss, gtid_set=str(lost_gtids), rivals=rivals, primary_gtid_set=loss.of_primary)
@@ -187,7 +177,7 @@ def _compute_loss(
     successor: Instance,
     holdings: Mapping[InstanceKey, ReplicaTransactions],
     successor_gtids: GtidSet,
-    logged_gtids: GtidSet | None = None,
+    logged_gtids: GtidSet = NO_GTIDS,
 ) -> Loss:
     """Return the transactions that promoting `successor` loses, and whether the loss is proven to be no larger.
 
@@ -197,24 +187,14 @@ def _compute_loss(
     abandoned_gtids = find_abandoned(situation, replace(successor, executed_gtid_set=str(successor_gtids))).values()
     # The old primary's own GTID set is left out below if its surplus is proven to be commits that still waited.
     is_bounded = acknowledged.state is AcknowledgedState.BOUNDED
-    primary_gtids = (
-        None
-        if is_bounded and shows_waiting_commits(situation)
-        else get_executed(situation.as_writer(situation.primary))
-    )
-    if primary_gtids is not None and successor.writable and successor.setback is None:
+    is_left_out = is_bounded and shows_waiting_commits(situation)
+    primary_gtids = NO_GTIDS if is_left_out else situation.as_writer(situation.primary).executed_gtids
+    if successor.writable and successor.setback is None:
         # A channel may have brought the successor's own writes to the old primary since the successor was read.
-        primary_gtids = without_writer(primary_gtids, successor)
+        primary_gtids = primary_gtids.without_writer(successor)
     # The loss is every transaction of the old primary that is known from any source, and that the successor lacks.
     gtid_sets = (primary_gtids, logged_gtids, *(holding.replicated for holding in holdings.values()), *abandoned_gtids)
-    lost_gtids = subtract(
-        reduce(
-            union,
-            (gtids for gtids in gtid_sets if gtids is not None and type(gtids) is type(successor_gtids)),
-            successor_gtids,
-        ),
-        successor_gtids,
-    )
+    lost_gtids = successor_gtids.including(*gtid_sets) - successor_gtids
 
     doubt = _why_unproven(situation) if is_bounded else evidence
     if doubt:
@@ -249,12 +229,8 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
 
 def is_unacknowledged(loss: Loss) -> bool:
     """Return whether it is proven that no client saw any of the transactions in a failover's `loss` committed."""
-    # A `Loss` does not name its flavor, so both parsers are tried.
-    if loss.state is LossState.BOUNDED and loss.acknowledged.state is AcknowledgedState.BOUNDED:
-        for kind in (MysqlGtidSet, MariadbGtidSet):
-            with suppress(GtidFormatError):
-                return not intersect(kind.parse(loss.gtid_set), kind.parse(loss.acknowledged.gtid_set))
-    return False
+    is_bounded = loss.state is LossState.BOUNDED and loss.acknowledged.state is AcknowledgedState.BOUNDED
+    return is_bounded and not GtidSet.recorded(loss.gtid_set) & GtidSet.recorded(loss.acknowledged.gtid_set)
 
 
 def _why_unproven(situation: Situation) -> str:

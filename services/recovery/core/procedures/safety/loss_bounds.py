@@ -24,13 +24,14 @@ from services.recovery.core.model.cluster.situation import Situation, is_absent
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.agents import LogOffer, find_search_start
-from services.recovery.core.model.servers.positions import ReplicaTransactions, get_executed, union, union_all
+from services.recovery.core.model.servers.positions import ReplicaTransactions
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.model.steps.fence import may_have_ended_wait
 from services.recovery.core.model.steps.rescue import RescueResult
 from services.recovery.core.procedures.safety.degradation import why_not_in_sync
 from services.recovery.core.procedures.safety.durability import has_replicated_commits
 from services.recovery.core.procedures.safety.no_avoidable_loss import shows_waiting_commits
+from services.shared.mysql.gtid import NO_GTIDS
 from services.shared.registry.durability import may_acknowledge, never_falls_back, outside_acknowledger_count
 from services.shared.registry.items import moment
 from services.shared.topology.channel import BinlogPosition
@@ -163,11 +164,12 @@ def bound_by_fence_or_semi_sync(
     no_bound = AcknowledgedTransactions(
         AcknowledgedState.AT_ONCE if is_asynchronous else AcknowledgedState.UNKNOWN, found_time=now
     )
-    primary_gtids, seen_time, timeout = get_executed(primary), primary.reading.last_seen_time, primary.semi_sync.timeout
+    primary_gtids = primary.executed_gtids
+    seen_time, timeout = primary.reading.last_seen_time, primary.semi_sync.timeout
     if refusal := _why_not_semi_sync(primary, now):
         return no_bound, refusal
     wait_start = _get_timeout_start(primary)
-    if primary_gtids is None or primary.flavor is None or seen_time is None or timeout is None or wait_start is None:
+    if not primary_gtids.is_known or seen_time is None or timeout is None or wait_start is None:
         return no_bound, "the executed GTID set of the failed primary was never read"
     fence_times = (step.end_time for step in situation.steps_on(primary, StepKind.FENCE) if may_have_ended_wait(step))
     if any(time and time >= seen_time for time in (situation.cluster.waits_in_doubt.get(primary.key), *fence_times)):
@@ -187,9 +189,7 @@ def bound_by_fence_or_semi_sync(
         return no_bound, f"the last commits may be only on {replicas} that {state}"
     if _may_have_acknowledged_in_shutdown(primary, read_replicas):
         return no_bound, _SHUTDOWN
-    received_gtids = union_all(
-        primary.flavor, filter(None, (holdings[replica.key].replicated for replica in read_replicas))
-    )
+    received_gtids = NO_GTIDS.including(*(holdings[replica.key].replicated for replica in read_replicas))
     timeout_time, has_ended = wait_start + min(timeout, _MAX_TIMEOUT), situation.primary_has_ended
     # If mysqld ended during a fence, it may have restarted unnoticed before that fence.
     is_last_process = has_ended and not (situation.fence and situation.fence.state is StepState.UNKNOWN)
@@ -200,7 +200,7 @@ def bound_by_fence_or_semi_sync(
         *([_NO_OPEN_RESTART] if primary.traits.forgets_read_only and not is_last_process else []),
     ]
     evidence = f"semi-sync was active (wait count {wait_count}, semi-sync replicas checked: {len(read_replicas)})"
-    bound_gtids = received_gtids if shows_waiting_commits(situation) else union(primary_gtids, received_gtids)
+    bound_gtids = received_gtids if shows_waiting_commits(situation) else primary_gtids | received_gtids
     bound = AcknowledgedTransactions(
         AcknowledgedState.BOUNDED,
         str(bound_gtids),
@@ -305,7 +305,7 @@ def _has_all_it_acknowledged(replica: Instance, holding: ReplicaTransactions, fa
     2. db1 dies. db2 restarts, and discards its relay log.
     3. db2 now reports 100, although a client saw 101 committed, so the proof must not count db2 as read.
     """
-    return holding.replicated is not None and _has_kept_running(replica, failed, now)
+    return holding.replicated.is_known and _has_kept_running(replica, failed, now)
 
 
 def _has_kept_running(replica: Instance, failed: Instance, now: datetime) -> bool:

@@ -11,7 +11,6 @@ transaction. In the examples, db1 is the old primary, and db2 and db3 are its re
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -24,16 +23,11 @@ from services.recovery.core.model.sequences import NOT_YET_KNOWN
 from services.recovery.core.model.servers.positions import (
     build_salvage_statements,
     classify_transactions,
-    get_executed,
     get_failover_source,
     get_received,
     get_received_position,
     get_unapplied,
     has_applied_relay_log,
-    intersect_if_known,
-    subtract,
-    subtract_if_known,
-    try_parse_gtids,
 )
 from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.model.step import StepKind, StepState
@@ -51,7 +45,7 @@ from services.shared.mysql.extra_transactions import (
     gtid_state_of,
     newest_by_server,
 )
-from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.mysql.gtid import NO_GTIDS, GtidSet, MariadbGtidSet
 from services.shared.registry.items import moment
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -75,11 +69,9 @@ def why_abandons(situation: Situation, target: Instance, allowed_loss: Loss | No
         allowed_loss: The loss that policy has allowed for this promotion.
     """
     for holder, transactions in find_abandoned(situation, target).items():
-        with suppress(GtidFormatError):  # A set that the journal has shortened allows nothing.
-            transactions = subtract(
-                transactions, type(transactions).parse(allowed_loss.gtid_set if allowed_loss else "")
-            )
-        if missing_gtids := transactions or find_fetchable(situation, target, holder):
+        # A set that the journal has shortened allows nothing.
+        allowed_gtids = GtidSet.recorded(allowed_loss.gtid_set if allowed_loss else "")
+        if missing_gtids := transactions.without(allowed_gtids) or find_fetchable(situation, target, holder):
             return f"{holder} has {missing_gtids}, which {target.key} lacks"
     cluster = situation.cluster
     # If the primary itself is reopened, it may have reused lost GTIDs, which hides them from the comparison above.
@@ -108,7 +100,7 @@ def find_kept_by_replaced(situation: Situation, replica: Instance) -> dict[Insta
     return {key: missing_gtids for key in detached if (missing_gtids := find_abandoned(situation, replica).get(key))}
 
 
-def find_lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Instance) -> GtidSet | None:
+def find_lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Instance) -> GtidSet:
     """Return the transactions that a primary lost in a restart, and that its disconnected replica `holder` has.
 
     The primary may have used these GTIDs again, so that no comparison of positions shows them.
@@ -120,8 +112,8 @@ def find_lost_in_setback(record: MemberRecord | None, primary: Instance, holder:
     """
     setback, holder_gtids = find_new_setback(record, primary), get_received(holder, primary.key)
     if setback is None or is_connected_to_current_process(holder, primary):
-        return None
-    return intersect_if_known(try_parse_gtids(primary.flavor, setback.gtid_set), holder_gtids)
+        return NO_GTIDS
+    return (primary.gtids_in(setback.gtid_set) & holder_gtids).or_empty()
 
 
 def is_connected_to_current_process(replica: Instance, primary: Instance) -> bool:
@@ -167,23 +159,23 @@ def find_complete_original(situation: Situation, replica: Instance) -> InstanceK
     return None
 
 
-def find_fetchable(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:
+def find_fetchable(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet:
     """Return the primary's transactions that the candidate `target` lacks, and can fetch from the replica `holder`.
 
     Only transactions that `holder` has executed are included, so its applier need not be running. Return None if
     `holder` has executed nothing more or cannot be a source of `target`, or if `target` has already tried to catch up.
     """
-    donor, target_gtids = instance_of(situation.snapshot, holder), get_executed(target)
+    donor = instance_of(situation.snapshot, holder)
     if donor.sources != (situation.failed,) or not donor.responds:
-        return None
+        return NO_GTIDS
     # Usually the holder has executed nothing more. Check that first, because the rest takes longer.
-    if target_gtids is None or not subtract_if_known(get_executed(donor) or target_gtids, target_gtids):
-        return None
+    if not (donor.executed_gtids - target.executed_gtids).or_empty():
+        return NO_GTIDS
     was_candidate = any(step.state is not StepState.SKIPPED for step in situation.steps_on(donor, StepKind.PROMOTE))
     if was_candidate or _has_tried_to_catch_up(situation, target):
-        return None
+        return NO_GTIDS
     if why_no_donor(donor, target, situation.primary, situation.cluster):
-        return None
+        return NO_GTIDS
     donor_without_relay_log = replace(donor, channels=(replace(donor.channels[0], received_gtid_set=""),))
     return _find_missing(target, donor_without_relay_log, situation.primary, situation.servers)
 
@@ -226,19 +218,16 @@ def find_abandoned(situation: Situation, target: Instance, *, with_imports: bool
     return {holder: transactions for holder, transactions in missing_by_holder.items() if transactions}
 
 
-def _find_recorded_on_holder(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:
+def _find_recorded_on_holder(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet:
     """Return the transactions of the primary's recorded position that `holder` has received and `target` lacks."""
-    missing_gtids = _find_missing_from_record(situation, target)
     holder_gtids = get_received(instance_of(situation.snapshot, holder), situation.failed)
-    return intersect_if_known(missing_gtids, holder_gtids)
+    return (_find_missing_from_record(situation, target) & holder_gtids).or_empty()
 
 
-def _find_missing_from_record(situation: Situation, server: Instance) -> GtidSet | None:
-    """Return the part of the primary's recorded position that `server` lacks; None if no position is recorded."""
-    recorded_gtids = get_executed(
-        replace(situation.primary, executed_gtid_set=situation.cluster.recorded_position(situation.failed))
-    )
-    return subtract_if_known(recorded_gtids, get_executed(server)) if recorded_gtids else None
+def _find_missing_from_record(situation: Situation, server: Instance) -> GtidSet:
+    """Return the part of the primary's recorded position that `server` lacks; empty if no position is recorded."""
+    recorded_gtids = situation.primary.gtids_in(situation.cluster.recorded_position(situation.failed))
+    return recorded_gtids.or_empty().without(server.executed_gtids)
 
 
 def shows_waiting_commits(situation: Situation) -> bool:
@@ -270,14 +259,11 @@ def shows_waiting_commits(situation: Situation) -> bool:
     return has_replicated_commits(situation)
 
 
-def _find_missing(target: Instance, holder: Instance, primary: Instance, servers: Sequence[Instance]) -> GtidSet | None:
-    """Return the primary's transactions that `holder` has received and `target` has not executed; None if unknown."""
-    target_gtids, holder_gtids = get_executed(target), get_received(holder, get_failover_source(holder, primary.key))
-    if isinstance(target_gtids, MariadbGtidSet) and isinstance(holder_gtids, MariadbGtidSet):
+def _find_missing(target: Instance, holder: Instance, primary: Instance, servers: Sequence[Instance]) -> GtidSet:
+    """Return the primary's transactions that `holder` has received and `target` has not executed; empty if unknown."""
+    missing_gtids = (get_received(holder, get_failover_source(holder, primary.key)) - target.executed_gtids).or_empty()
+    if isinstance(missing_gtids, MariadbGtidSet):
         return _find_missing_on_mariadb(target, holder, primary, servers)
-    if not isinstance(target_gtids, MysqlGtidSet) or not isinstance(holder_gtids, MysqlGtidSet):
-        return None
-    missing_gtids = holder_gtids.subtract(target_gtids)
     if not missing_gtids:
         return missing_gtids
     # Discovery reports the transactions that a primary lost in a crash as errant, so their UUID decides.
@@ -286,13 +272,9 @@ def _find_missing(target: Instance, holder: Instance, primary: Instance, servers
     history = (
         classify_transactions(holder, primary, (member.server_uuid for member in servers)).replicated
         if is_replica
-        else get_executed(primary)
+        else primary.executed_gtids
     )
-    return (
-        written_by_primary.union(missing_gtids.intersect(history))
-        if isinstance(history, MysqlGtidSet)
-        else written_by_primary
-    )
+    return written_by_primary.including(missing_gtids & history)
 
 
 def _find_missing_on_mariadb(
@@ -364,7 +346,7 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
 def _may_have_more(replica: Instance, candidate: Instance, primary: InstanceKey, failure_time: datetime) -> bool:
     """Return whether an unreachable replica was ahead of the candidate, or was still receiving around the failure."""
     replica_gtids, seen_time = get_received(replica, primary), replica.reading.last_seen_time
-    if replica_gtids and subtract_if_known(replica_gtids, get_received(candidate, primary)):
+    if replica_gtids.without(get_received(candidate, primary)).or_empty():
         return True
     return bool(seen_time and replica.is_receiving and failure_time - seen_time < _MAX_READING_AGE)
 
@@ -403,25 +385,25 @@ def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Inst
             other.key == source or get_received_position(other, source) == received_end for other in others
         ):
             return ""
-    elif rest is not None:
+    else:
         for other in others:
-            rest = subtract_if_known(rest, _find_executed_of_same_history(other, rest))
+            rest = rest.without(_find_executed_of_same_history(other, rest))
             if not rest:
                 return ""
     return (
-        f"{replica.key} has {rest or 'changes'} in its relay log that it has not applied, and no other reachable server"
-        f" has them: they would be deleted. Let it apply them first:"
+        f"{replica.key} has {rest.or_empty() or 'changes'} in its relay log that it has not applied, and no other"
+        f" reachable server has them: they would be deleted. Let it apply them first:"
         f" {'; '.join(build_salvage_statements(replica, source))}"
     )
 
 
-def _find_executed_of_same_history(server: Instance, transactions: GtidSet) -> GtidSet | None:
-    """Return the executed GTIDs of a server that may be compared with some transactions; None if they are unknown.
+def _find_executed_of_same_history(server: Instance, transactions: GtidSet) -> GtidSet:
+    """Return the executed GTIDs of a server that may be compared with some transactions.
 
     On MariaDB only the writers of those transactions count: a new primary at 0-2-900 does not have 0-1-101.
     """
     if not isinstance(transactions, MariadbGtidSet) or not server.traits.has_gtid_positions:
-        return get_executed(server)
+        return server.executed_gtids
     newest = newest_by_server(gtid_state_of(server))
     origins = (origin for origin in newest_by_server(str(transactions)) if origin in newest)
     return MariadbGtidSet.parse(",".join(f"{domain}-{writer}-{newest[domain, writer]}" for domain, writer in origins))

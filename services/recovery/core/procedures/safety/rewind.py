@@ -20,7 +20,6 @@ from services.recovery.core.model.cluster.drift import get_rewound_gtids
 from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.servers.agents import TailSearch
-from services.recovery.core.model.servers.positions import intersect, try_parse_gtids
 from services.shared.mysql.extra_transactions import Same, compare, newest_by_server
 from services.shared.mysql.gtid import MariadbGtidSet
 from services.shared.registry.policy import Policy
@@ -99,7 +98,7 @@ def build_tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
     if server.traits.has_gtid_positions:  # The new primary has reused the sequence numbers of the tail.
         newest = _get_newest_sequence_numbers(primary.reading).items()
         kept_gtids = [f"{domain}-{writer}-{last}" for (domain, writer), last in newest if writer == server.server_id]
-    if (gtids := try_parse_gtids(server.flavor, ",".join(filter(None, (acknowledged.gtid_set, *kept_gtids))))) is None:
+    if not (gtids := server.gtids_in(acknowledged.gtid_set, *kept_gtids)).is_known:
         return "its history is not known"
     return TailSearch(str(gtids), acknowledged.log_position, server.server_id, server.server_uuid)
 
@@ -114,8 +113,8 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
         return search
     assert member.instance is not None
     assert cluster.primary is not None
-    tail, kept_gtids = (try_parse_gtids(member.instance.flavor, text) for text in (gtid_set, search.gtid_set))
-    if len(gtid_set) > _MAX_GTID_SET_LENGTH or not tail or kept_gtids is None or intersect(tail, kept_gtids):
+    tail, kept_gtids = member.instance.gtids_in(gtid_set), member.instance.gtids_in(search.gtid_set)
+    if len(gtid_set) > _MAX_GTID_SET_LENGTH or not tail or tail & kept_gtids:
         return "its agent has not named transactions that only it has"
     # This check is for MySQL only, because MariaDB's GTID position also includes waiting commits.
     if member.instance.traits.has_gtid_sets and _may_have_any(member.instance, gtid_set):
@@ -141,17 +140,12 @@ def _may_have_any(server: Instance, gtid_set: str) -> bool:
 
     On MariaDB only GTIDs of the same domain and server ID count, because a new primary reuses the sequence numbers.
     """
-    tail, server_gtids = (
-        try_parse_gtids(server.flavor, gtid_set),
-        try_parse_gtids(server.flavor, _join_received_gtids(server)),
-    )
-    if tail is None or server_gtids is None:
-        return True
-    if not isinstance(tail, MariadbGtidSet):
-        return bool(intersect(tail, server_gtids))
+    tail = server.gtids_in(gtid_set)
+    if not isinstance(common_gtids := tail & server.gtids_in(_join_received_gtids(server)), MariadbGtidSet):
+        return bool(common_gtids)
     newest = _get_newest_sequence_numbers(server)
     written = (f"{origin[0]}-{origin[1]}-{newest[origin]}" for origin in newest_by_server(gtid_set) if origin in newest)
-    return bool(tail & MariadbGtidSet.parse(",".join(written)))
+    return bool(tail & server.gtids_in(*written))
 
 
 def _join_received_gtids(server: Instance) -> str:

@@ -17,9 +17,7 @@ from dataclasses import dataclass
 
 from services.recovery.core.model.cluster.classify import State
 from services.recovery.core.model.cluster.situation import Situation
-from services.recovery.core.model.servers.positions import get_executed
 from services.recovery.core.model.step import StepKind, StepState
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -201,10 +199,8 @@ def _is_unrelated(server: Instance, situation: Situation) -> bool:
         return False
     if server.allows_anonymous or server.channels or situation.snapshot.direct_replicas(server.key):
         return False
-    server_gtids, primary_gtids = get_executed(server), get_executed(situation.primary)
-    if not (isinstance(server_gtids, MysqlGtidSet) and isinstance(primary_gtids, MysqlGtidSet) and primary_gtids):
-        return False
-    return not server_gtids.intersect(primary_gtids)
+    primary_gtids = situation.primary.executed_gtids
+    return bool(primary_gtids.uuids()) and not server.executed_gtids & primary_gtids
 
 
 def _was_seen_as_primary(server: Instance, situation: Situation) -> bool:

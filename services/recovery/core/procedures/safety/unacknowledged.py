@@ -4,29 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from functools import reduce
 from typing import Final
 
-from services.recovery.core.model.plan import (
-    AcknowledgedState,
-    AcknowledgedTransactions,
-    ExtraTransactions,
-)
-from services.recovery.core.model.servers.positions import (
-    get_executed,
-    intersect,
-    subtract,
-    union,
-)
+from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.model.steps.fence import FenceResult, UnacknowledgedCount
-from services.shared.mysql.extra_transactions import (
-    Comparison,
-    Has,
-    Unknown,
-    is_within,
-)
-from services.shared.mysql.gtid import GtidFormatError, GtidSet, MysqlGtidSet
+from services.shared.mysql.extra_transactions import Comparison, Has, Unknown
+from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import start_time
@@ -55,7 +39,7 @@ def find_unacknowledged_at_fence(
 
     Fencing ends the waiting sessions, so only the first fence can observe them.
     """
-    if fence.reading is None or not isinstance(executed_gtids := get_executed(fence.reading), MysqlGtidSet):
+    if fence.reading is None or not isinstance(executed_gtids := fence.reading.executed_gtids, MysqlGtidSet):
         return None
     extra = classify_errant(executed_gtids, acknowledged, build_history(fence, fence.reading))
     return ExtraTransactions(extra.never_acknowledged, reason=extra.reason) if extra.never_acknowledged else None
@@ -113,19 +97,16 @@ def is_same_classification(classification: ExtraTransactions | None, extra: Gtid
     """
     if classification is None:
         return False
-    parts = [
-        parse_like(extra, text)
-        for text in (classification.never_acknowledged, classification.possibly_acknowledged, classification.unknown)
-    ]
-    parsed_parts = [part for part in parts if part is not None]
-    return len(parsed_parts) == len(parts) and bool(extra) and reduce(union, parsed_parts) == extra
+    parts = classification.never_acknowledged, classification.possibly_acknowledged, classification.unknown
+    return bool(extra.or_empty()) and GtidSet.recorded(*parts) == extra
 
 
 def is_unacknowledged_surplus(surplus: Comparison, member: MemberRecord | None) -> bool:
     """Return whether the record proves that no client saw any of the errant transactions of a member committed."""
     if member is None or member.errant is None or not member.has_unacknowledged_surplus or isinstance(surplus, Unknown):
         return False
-    return not isinstance(surplus, Has) or is_within(surplus.transactions, member.errant.never_acknowledged)
+    never_acknowledged = GtidSet.recorded(member.errant.never_acknowledged)
+    return not isinstance(surplus, Has) or never_acknowledged.has_reached(surplus.transactions)
 
 
 def _classify_by_bound(
@@ -140,12 +121,12 @@ def _classify_by_bound(
     3. Both GTIDs are beyond the bound, so no client saw them committed.
     4. If the timeout had expired before the fence, both would count as possibly acknowledged.
     """
-    bound = parse_like(extra, acknowledged.gtid_set)
-    if bound is None:
+    bound = GtidSet.recorded(acknowledged.gtid_set)
+    within_bound, beyond_bound = extra & bound, extra - bound
+    if not beyond_bound.is_known:
         return ExtraTransactions(
             unknown=str(extra), reason="the record of its acknowledged commits could not be parsed"
         )
-    within_bound, beyond_bound = intersect(extra, bound), subtract(extra, bound)
     if acknowledged.until_time is None:  # A fence or its binary log gave the bound, which says nothing about semi-sync.
         reason = "it had committed them before its failover, and clients may have seen them"
         if beyond_bound:
@@ -226,11 +207,3 @@ def _why_waits_were_ended(
     if at_fence.count != before:
         return "it has completed commits without a replica, as after a KILL QUERY, and clients may have seen them", True
     return "", False
-
-
-def parse_like(example: GtidSet, text: str) -> GtidSet | None:
-    """Parse a GTID set in the flavor of `example`, or return None if the text is not of that flavor."""
-    try:
-        return type(example).parse(text)
-    except GtidFormatError:
-        return None

@@ -5,13 +5,7 @@ from __future__ import annotations
 from services.recovery.core.model.cluster.classify import State, find_lost_from_record, find_new_setback
 from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.finding import Finding
-from services.recovery.core.model.servers.positions import (
-    get_executed,
-    get_received,
-    intersect_if_known,
-    subtract_if_known,
-    try_parse_gtids,
-)
+from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.safety.no_avoidable_loss import (
     find_abandoned,
@@ -22,7 +16,7 @@ from services.recovery.core.procedures.safety.no_avoidable_loss import (
 )
 from services.recovery.core.rules.decision.decision import DecisionInput
 from services.shared.mysql.extra_transactions import why_cannot_catch_up
-from services.shared.mysql.gtid import GtidSet
+from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import start_time, started_after
@@ -165,23 +159,16 @@ def find_members_ahead_of_primary(inputs: DecisionInput) -> list[Member]:
     return [member for member in inputs.cluster.responding if member.key in holders]
 
 
-def find_lost_and_not_reused(holder: Member, inputs: DecisionInput) -> GtidSet | None:
+def find_lost_and_not_reused(holder: Member, inputs: DecisionInput) -> GtidSet:
     """Return transactions of a member that the primary has lost, and whose GTIDs it has not used again."""
     primary, reading = inputs.primary, inputs.primary.reading
     if reading is None or holder.reading is None:
-        return None
-    lost_gtids = _find_newly_lost(primary)
-    not_reused = lost_gtids and subtract_if_known(lost_gtids, get_executed(reading))
-    holder_gtids = get_received(holder.reading, primary.key)
-    return intersect_if_known(find_lost_from_record(primary.record, reading), holder_gtids) or intersect_if_known(
-        not_reused, holder_gtids
-    )
-
-
-def _find_newly_lost(primary: Member) -> GtidSet | None:
-    assert primary.reading is not None
-    setback = find_new_setback(primary.record, primary.reading)
-    return None if setback is None else try_parse_gtids(primary.reading.flavor, setback.gtid_set)
+        return NO_GTIDS
+    setback, holder_gtids = find_new_setback(primary.record, reading), get_received(holder.reading, primary.key)
+    not_reused = reading.gtids_in(setback.gtid_set if setback else "").without(reading.executed_gtids)
+    return (find_lost_from_record(primary.record, reading) & holder_gtids).or_empty() or (
+        not_reused & holder_gtids
+    ).or_empty()
 
 
 def find_unreachable_holders(inputs: DecisionInput) -> list[Member]:

@@ -35,7 +35,7 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.servers.commit_times import why_cannot_match
-from services.recovery.core.model.servers.positions import find_own_transactions, get_executed
+from services.recovery.core.model.servers.positions import find_own_transactions
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.model.steps.catalogue import get_command_class
@@ -45,7 +45,6 @@ from services.recovery.core.procedures.discarded_gtids import get_gtids_discarde
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.procedures.safety.unacknowledged import find_unacknowledged_at_fence
 from services.shared.mysql.extra_transactions import Same, Unknown, compare, why_cannot_catch_up
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.drift import Cause, Drift, Drifts
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -251,8 +250,7 @@ def _get_inherited_gtids(successor: Instance, replaced: MemberRecord) -> str:
     """
     if successor.mariadb_gtid_state is not None:
         return successor.mariadb_gtid_state.binlog_state
-    executed_gtids = get_executed(successor)
-    return str(executed_gtids.only_uuids([replaced.server_uuid])) if isinstance(executed_gtids, MysqlGtidSet) else ""
+    return str(successor.executed_gtids.only_uuids([replaced.server_uuid]).or_empty())
 
 
 def build_final_notes(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:

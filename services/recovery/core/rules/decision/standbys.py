@@ -16,7 +16,7 @@ from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.situation import Situation, describe_unreachable, instance_of
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.plan import PlanRefusal
-from services.recovery.core.model.servers.positions import get_executed, get_received, subtract_if_known
+from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.model.step import RecoveryKind
@@ -187,15 +187,12 @@ def _count_missing_transactions(
     replaced = {snapshot.known_as(member.endpoint) for member in record.members if member.role in REPLACED}
     holders = (server for server in servers if server.responds and server.key not in replaced)
     copies = [
-        gtids for server in holders if (gtids := get_received(server, next(iter(server.sources), primary))) is not None
+        gtids for server in holders if (gtids := get_received(server, next(iter(server.sources), primary))).is_known
     ]
     counts = []
     for server in list_subcluster_servers(record, snapshot, record.active_subcluster):
-        missing_gtids = get_executed(server) if server.key == primary or primary in server.sources else None
-        if missing_gtids is not None and server.key not in replaced:
-            for gtids in copies:
-                missing_gtids = subtract_if_known(missing_gtids, gtids)
-            counts.append(missing_gtids.count())
+        if primary in (server.key, *server.sources) and server.key not in replaced and server.executed_gtids.is_known:
+            counts.append(server.executed_gtids.without(*copies).count())
     return max(counts) if counts and copies else None
 
 

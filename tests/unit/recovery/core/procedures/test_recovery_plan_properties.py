@@ -11,9 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from services.recovery.core.model.plan import CandidateVerdict, LossState
-from services.recovery.core.model.servers.positions import subtract, union_all
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.shared.mysql.gtid import parse_gtid_set
+from services.shared.mysql.gtid import NO_GTIDS, parse_gtid_set
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
@@ -103,12 +102,12 @@ def test_plan_never_loses_more_than_stated(fleet: list[dict[str, Any]], policy: 
         return
     successor = {made.successor, *([made.interim] if made.interim is not None else [])}
     received = {each.instance: parse_gtid_set(Flavor.MYSQL, each.received_gtid_set) for each in made.candidates}
-    had = union_all(Flavor.MYSQL, (received[each] for each in successor))
+    had = NO_GTIDS.including(*(received[each] for each in successor))
     stated = parse_gtid_set(Flavor.MYSQL, made.loss.gtid_set)
     readable = [each for each in made.candidates if instances[each.instance].reading.last_check_valid]
-    seen = union_all(Flavor.MYSQL, (received[each.instance] for each in readable))
-    assert not subtract(subtract(seen, had), stated)
-    assert made.loss.state is not LossState.PROVEN_NONE or not subtract(seen, had)
+    seen = NO_GTIDS.including(*(received[each.instance] for each in readable))
+    assert not seen - had - stated
+    assert made.loss.state is not LossState.PROVEN_NONE or not seen - had
 
 
 @given(FLEET, POLICY, KIND)

@@ -295,6 +295,15 @@ def test_whatever_fails_before_the_promotion_is_put_back(
     assert finished.write_block is not None
 
 
+def test_a_mariadb_target_with_its_own_write_at_the_last_number_is_not_promoted() -> None:
+    facts = {"io_state": ThreadState.ON, "lag": timedelta(), "settings": UNFILTERED}
+    fleet = FakeFleet(mariadb_primary(reading=READ), mariadb_replica("a", **facts), mariadb_replica("b", **facts))
+    fleet.ahead = f"0-{fleet.servers[key('a')].server_id}-100"
+    finished = run(fleet)
+    assert "its history has diverged" in finished.error
+    assert fleet.writable() == [P.host]
+
+
 def test_promotion_without_an_answer_is_not_put_back() -> None:
     fleet = fleet_of_three()
     journal = Journal(recovery(), left=6)
