@@ -20,12 +20,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.core.rules.decision.standbys import describe_standbys
 from services.recovery.health import readiness
-from services.recovery.health.agents import (
-    find_agent_problems,
-    find_unwatched_servers,
-    summarize_agents,
-    why_no_copy,
-)
+from services.recovery.health.agents import find_agent_problems, find_unwatched_servers, summarize_agents, why_no_copy
 from services.recovery.health.budget import Budget
 from services.recovery.health.disks import (
     add_full_disk_advice,
@@ -35,9 +30,7 @@ from services.recovery.health.disks import (
 )
 from services.recovery.health.dry_runs import DryRuns
 from services.recovery.health.evidence import Evidence
-from services.recovery.health.group import (
-    restrict_advice_without_quorum,
-)
+from services.recovery.health.group import restrict_advice_without_quorum
 from services.recovery.health.history import ClusterHistory
 from services.recovery.health.next_step import Installation, advise_next_step
 from services.recovery.health.own_stops import explain_own_stops
@@ -100,8 +93,10 @@ class Assessor:
     ) -> pb.ClusterHealth:
         """Return the health of one cluster: its conditions with advice, its failover dry run, and its summary.
 
-        `earlier` are its last conditions.
         This also updates the cached dry run, the history, and the queues of clusters that wait for a dry run.
+
+        Args:
+            earlier: The conditions of its last assessment.
         """
         self.count += 1
         state, shared, cluster_id = self._state, self._evidence.shared, discovered.cluster_id

@@ -19,13 +19,9 @@ from services.recovery.core.model.servers.positions import get_failover_source
 from services.recovery.health import readiness
 from services.recovery.health.apply_time import MIN_NOTABLE_WAIT, ApplierSpeed, get_applier_lag
 from services.recovery.health.budget import BURST_S, Budget
-from services.recovery.health.group import (
-    report_not_ready,
-)
+from services.recovery.health.group import report_not_ready
 from services.recovery.health.readiness import DryRun
-from services.recovery.messages.convert import (
-    rehearsal_to_proto,
-)
+from services.recovery.messages.convert import rehearsal_to_proto
 from services.shared.registry.policy import Policy
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s
 from services.shared.topology.instance import Instance

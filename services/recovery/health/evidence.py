@@ -16,9 +16,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.rules.decision.decision import Wait
 from services.recovery.health import readiness
-from services.recovery.health.agents import (
-    Reports,
-)
+from services.recovery.health.agents import Reports
 from services.recovery.health.group import (
     NO_QUORUM,
     GroupView,
@@ -28,10 +26,7 @@ from services.recovery.health.group import (
     report_not_ready,
 )
 from services.recovery.health.routers import select_doubtful_routes
-from services.recovery.health.verdict import (
-    add_transition_time,
-    list_causes,
-)
+from services.recovery.health.verdict import add_transition_time, list_causes
 from services.shared.advice.advice import Advice
 from services.shared.advice.convert import advice_from_proto
 from services.shared.registry.observers import Observer, ObserverStanding

@@ -27,15 +27,9 @@ from services.recovery.health.assessment import Assessor
 from services.recovery.health.budget import Budget
 from services.recovery.health.dry_runs import DryRuns
 from services.recovery.health.evidence import Evidence
-from services.recovery.health.group import (
-    GroupView,
-    restrict_advice_without_quorum,
-)
+from services.recovery.health.group import GroupView, restrict_advice_without_quorum
 from services.recovery.health.routers import list_routers
-from services.recovery.health.verdict import (
-    build_fleet_health,
-    list_causes,
-)
+from services.recovery.health.verdict import build_fleet_health, list_causes
 from services.shared.advice.advice import Advice, WaitUntil
 from services.shared.mapping import duration_to_proto, time_to_proto
 from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now

@@ -25,9 +25,7 @@ from services.recovery.core.rules.decision.declarations import Declaration
 from services.recovery.ports import Monitoring
 from services.shared.group.record import Pause
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.errors import (
-    InstanceUnknown,
-)
+from services.shared.runtime.errors import InstanceUnknown
 from services.shared.topology.key import InstanceKey
 
 _RELEASE_PAUSE: Final = timedelta(minutes=1)

@@ -15,9 +15,7 @@ from services.recovery.core.rules.decision.declarations import Declaration
 from services.shared.group.record import Pause
 from services.shared.registry.items import moment
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.errors import (
-    EpochChanged,
-)
+from services.shared.runtime.errors import EpochChanged
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -25,9 +25,7 @@ from services.recovery.core.rules.decision.standbys import (
     list_subcluster_servers,
 )
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.errors import (
-    DomainError,
-)
+from services.shared.runtime.errors import DomainError
 from services.shared.topology.instance import Instance, endpoint_in, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
