@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import gzip
 import json
+import sqlite3
+import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,6 +14,7 @@ from typing import Any
 import pytest
 from google.protobuf.json_format import MessageToDict
 
+from services.analysis.store import ChangelogStore
 from services.consensus.api import convert
 from services.consensus.core.raft.model import Entry, EntryKind
 from services.consensus.core.state.commands import decode_command, decode_entry, encode_command
@@ -97,3 +100,31 @@ def test_commands_are_encoded_as_the_release_encodes_them(stored: StoredState) -
 def test_discovery_knows_the_cluster_of_each_server(release: Path, content: Any, tmp_path: Path) -> None:
     with contextlib.closing(SqlStore.open(unpacked(release / "discovery.db.gz", tmp_path))) as store:
         assert {str(instance.key): instance.cluster_id for instance in store.load().instances} == content["clusters"]
+
+
+@pytest.mark.parametrize("store", sorted(STORES.glob("*/analysis.db.gz")), ids=lambda store: store.parent.name)
+def test_analysis_knows_each_change_of_a_finding(store: Path, tmp_path: Path) -> None:
+    url = unpacked(store, tmp_path)
+    with contextlib.closing(sqlite3.connect(tmp_path / store.stem)) as raw:
+        changes = raw.execute("SELECT number, port, kind_before, kind_after FROM analysis_change ORDER BY 1").fetchall()
+        findings = dict(raw.execute("SELECT port, kind FROM analysis_last"))
+    assert changes
+    with contextlib.closing(ChangelogStore.open(url)) as opened:
+        past = opened.load()
+    assert [(row.number, row.instance.port, row.before.name, row.after.name) for row in past.changes] == changes
+    assert {key.port: last.kind.name for key, last in past.last.items()} == findings
+
+
+def test_stores_in_a_backup_are_opened(release: Path, tmp_path: Path) -> None:
+    """`test_ctl_backup.py` restores a node from the same archives."""
+    with tarfile.open(release / "backup.tar.gz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    urls = {file.stem: f"sqlite:///{file}" for file in tmp_path.rglob("*.db")}
+    for store in SqlStore.open(urls["discovery"]), ChangelogStore.open(urls["analysis"]):
+        with contextlib.closing(store):
+            store.load()
+    options = StoreOptions(allow_volatile=True)
+    with contextlib.closing(open_store(urls["consensus"], StoreIdentity("", 1), options)) as consensus:
+        stored = consensus.load()
+    (policy,) = applied(Machine(stored.mark, stored.tables), stored.entries).registry.all("policy")
+    assert policy.value.failure_timeout.seconds == 8

@@ -166,7 +166,7 @@ def test_the_tracked_go_messages_have_the_fields_of_the_contract() -> None:
 
 
 def test_each_proto_has_the_go_package_of_its_folder() -> None:
-    """Go programs import these paths, and `make breaking` does not check them."""
+    """Go programs import these paths, and `make breaking` does not check those of new files."""
     for file in (ROOT / "protos").rglob("*.proto"):
         _, service, version = file.parent.relative_to(ROOT / "protos").parts
         option = f'option go_package = "primacy/{service}/{version};{service}{version}";'

@@ -1,4 +1,4 @@
-"""`make release-data`: keep the stores of this version in `tests/testdata/stores`, for later versions to read.
+"""`make release-data`: keep the stores and a backup of this version in `tests/testdata/stores`, for later versions.
 
 A real node takes a real topology through a switchover and a failover. Its API then says what the stores contain.
 """
@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import gzip
 import json
+import shutil
 import sqlite3
 import tempfile
 from importlib.metadata import version
@@ -22,11 +23,16 @@ from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.suite import Suite, SuiteNode
+from lab.ports import ports_in_a_row
+from tests.support.hosts import hosts_in
 from tests.support.stored_schema import schema_of, schema_text
 
 STORES: Final = Path(__file__).parents[1] / "testdata/stores"
 """One directory per release."""
-SERVICES: Final = ("consensus", "discovery")
+SERVICES: Final = ("consensus", "discovery", "analysis")
+BACKUP_ORIGIN: Final = Path("/tmp/primacy-backup")
+"""A backup has absolute paths. Those of every release begin with this one."""
+PASSPHRASE: Final = "correct horse battery staple\n"
 
 
 async def _record(directory: Path) -> dict[str, Any]:
@@ -71,6 +77,21 @@ async def _content(node: SuiteNode) -> dict[str, Any]:
     }
 
 
+async def _back_up() -> bytes:
+    """Return the backup of a node that has one policy."""
+    BACKUP_ORIGIN.mkdir()
+    try:
+        with hosts_in(BACKUP_ORIGIN) as hosts:
+            host, archive, passphrase = hosts.new("db-a"), BACKUP_ORIGIN / "backup.tar", BACKUP_ORIGIN / "passphrase"
+            await host.init(f"127.0.0.1:{ports_in_a_row(1)}")
+            await host.json("policy", "set", "fleet", "--failure-timeout", "8s", "--reason", "example")
+            passphrase.write_text(PASSPHRASE)
+            await host.json("node", "backup", str(archive), "--passphrase-file", str(passphrase))
+            return archive.read_bytes()
+    finally:
+        shutil.rmtree(BACKUP_ORIGIN)
+
+
 def main() -> None:
     target = STORES / version("primacy")
     with tempfile.TemporaryDirectory(prefix="primacy-stores-") as directory:
@@ -82,6 +103,7 @@ def main() -> None:
                 connection.execute("VACUUM INTO ?", (str(copy),))
             (target / f"{service}.db.gz").write_bytes(gzip.compress(copy.read_bytes(), mtime=0))
             copy.unlink()
+    (target / "backup.tar.gz").write_bytes(gzip.compress(asyncio.run(_back_up()), mtime=0))
     (target / "content.json").write_text(json.dumps(content, indent=1) + "\n", encoding="utf-8")
     (target / "schema.json").write_text(schema_text(schema_of()), encoding="utf-8")
     print(f"wrote {target}")

@@ -1,4 +1,4 @@
-"""The secrets in the archive of `primacy node backup`, and the restore of an archive of an earlier release."""
+"""The secrets in the archive of `primacy node backup`, and the restore of an archive of each release."""
 
 from __future__ import annotations
 
@@ -15,11 +15,10 @@ from lab.ports import ports_in_a_row
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.nodes import Service
 from tests.support.hosts import Host, hosts_in
-from tests.support.release_stores import STORES
+from tests.support.release_stores import BACKUP_ORIGIN, PASSPHRASE, STORES
 
 pytestmark = pytest.mark.timeout(600)
 
-PASSPHRASE = "correct horse battery staple\n"
 SECRET_SETTINGS = """\
 # The former password was hunter2-in-comment.
 [recovery]
@@ -79,19 +78,19 @@ async def test_secrets_are_encrypted_or_left_out_and_the_restore_says_what_is_mi
     assert [key for key in ("hooks", "notify", "store_url", "password_file") if key not in mistakes] == [], mistakes
 
 
-async def test_backup_with_passwords_in_the_clear_is_restored(tmp_path):
-    """`primacy node backup --passphrase-file` of commit 9ab164046 wrote the archive, on a node with one cluster."""
-    original = "/tmp/primacy-backup/host1"
+@pytest.mark.parametrize("release", sorted(STORES.iterdir()), ids=lambda directory: directory.name)
+async def test_backup_of_a_release_is_restored(tmp_path, release):
+    original = f"{BACKUP_ORIGIN}/host1"
     with hosts_in(tmp_path) as hosts:
         host = hosts.new("db-a")
-        with tarfile.open(STORES / "0.3.0/backup-9ab164046.tar.gz") as archive:
+        with tarfile.open(release / "backup.tar.gz") as archive:
             for entry in archive:
                 entry.name = entry.name.removeprefix(f"{original[1:]}/")
                 archive.extract(entry, host.directory, filter="data")
         config = tomllib.loads(text := host.config_file.read_text())
         text = text.replace(original, str(host.directory)).replace(config["address"], str(host.address))
         host.config_file.write_text(text)
-        password = host.config_file.with_name("password").read_text()
+        passwords = {file: file.read_text() for file in host.config_file.parent.glob("*password")}
         (passphrase := tmp_path / "passphrase").write_text(PASSPHRASE)
 
         await host.json("node", "restore-keys", "--passphrase-file", str(passphrase))
@@ -105,4 +104,5 @@ async def test_backup_with_passwords_in_the_clear_is_restored(tmp_path):
 
         (policy,) = await eventually(read_policies, within=120, message=host.logs)
         assert (policy["failure_timeout"], policy["written"]["reason"]) == ("8s", "example")
-        assert host.config_file.with_name("password").read_text() == password
+        assert {file: file.read_text() for file in passwords} == passwords
+        assert host.config_file.with_name("password").read_text()
