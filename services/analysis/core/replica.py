@@ -19,7 +19,6 @@ from services.shared.topology.channel import (
 )
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import GroupMemberRole
 
 # Errors of a login that only a running server can cause.
 _REJECTIONS: Final = ACCOUNT_ERRORS | TOO_MANY_CONNECTIONS
@@ -303,13 +302,7 @@ class InstanceType(enum.Enum):
 
 def is_primary(instance: Instance) -> bool:
     """Return whether the instance has no source and, in a replication group, is a primary of the group."""
-    group = instance.group
-    return not instance.sources and (group is None or not group.name or group.role is GroupMemberRole.PRIMARY)
-
-
-def is_group_member(instance: Instance) -> bool:
-    """Return whether the instance belongs to a replication group, in whatever state."""
-    return instance.group is not None and bool(instance.group.name)
+    return not instance.sources and (not instance.is_group_member or instance.is_group_primary)
 
 
 def cannot_reach_source(instance: Instance) -> bool:

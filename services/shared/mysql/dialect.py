@@ -231,6 +231,21 @@ class Dialect:
         return self._since(8, 3)
 
     @property
+    def deprecates_native_passwords(self) -> bool:
+        """Whether `mysql_native_password` has a successor that accounts should change to."""
+        return self._since(8, 0)
+
+    @property
+    def changes_need_full_stop(self) -> bool:
+        """Whether both threads of a channel must be stopped to change a setting of either."""
+        return self.mariadb
+
+    @property
+    def gtid_positioning_option(self) -> str:
+        """The channel option that turns on GTID positioning."""
+        return "MASTER_USE_GTID = slave_pos" if self.mariadb else f"{self.source_word}_AUTO_POSITION = 1"
+
+    @property
     def definer_privilege(self) -> str:
         """The privilege to name another account as the definer of an event."""
         return "SET USER" if self.mariadb else "SET_ANY_DEFINER" if self._since(8, 2) else "SET_USER_ID"

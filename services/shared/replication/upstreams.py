@@ -81,10 +81,6 @@ def changed_options(channel: ReplicationChannel, accepted: ReplicationChannel) -
     return [name for name, (value, expected) in pairs.items() if value != expected]
 
 
-def is_stopped_by_hand(channel: ReplicationChannel) -> bool:
-    return channel.has_stopped_thread and not (channel.io_errno or channel.sql_errno)
-
-
 def described(channel: ReplicationChannel) -> str:
     """Return a channel as the subject of a sentence."""
     name = f"channel {channel.name!r}" if channel.name else "default channel"

@@ -17,6 +17,12 @@ class Traits:
     """What follows the numbers where its version is shown."""
     lacks_default_certificate: bool = False
     """It may have no TLS certificate unless an operator configures one."""
+    needs_semi_sync_plugins: bool = False
+    """Semi-synchronous replication is not built in."""
+    needs_performance_schema: bool = False
+    """primacy reads its sessions, locks and filters from the performance schema."""
+    has_broad_binlog_admin: bool = False
+    """`BINLOG ADMIN` covers all optional tasks of commands."""
     has_gtid_sets: bool = False
     """Its GTID state lists each transaction, so gaps and errant transactions show, and can be filled."""
     has_gtid_positions: bool = False
@@ -64,12 +70,18 @@ class Traits:
 TRAITS: Final[dict[Flavor | None, Traits]] = {
     None: Traits(),
     Flavor.MYSQL: Traits(
-        has_gtid_sets=True, has_gtid_mode=True, acknowledges_at_shutdown=True, serves_replica_ahead=True
+        needs_semi_sync_plugins=True,
+        needs_performance_schema=True,
+        has_gtid_sets=True,
+        has_gtid_mode=True,
+        acknowledges_at_shutdown=True,
+        serves_replica_ahead=True,
     ),
     Flavor.MARIADB: Traits(
         name="MariaDB",
         version_suffix="-MariaDB",
         lacks_default_certificate=True,
+        has_broad_binlog_admin=True,
         has_gtid_positions=True,
         lacks_server_uuid=True,
         lacks_super_read_only=True,

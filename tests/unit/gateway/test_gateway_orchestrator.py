@@ -103,6 +103,25 @@ def test_tree_shows_each_member_of_a_ring_once() -> None:
     assert places == ["a:3306", "+ b:3306", "  + c:3306"]
 
 
+@pytest.mark.parametrize(
+    ("flavor", "version", "word"),
+    [
+        (pb.FLAVOR_MYSQL, "5.7.44", "SLAVE"),
+        (pb.FLAVOR_MYSQL, "8.0.21", "SLAVE"),
+        (pb.FLAVOR_MYSQL, "8.0.22", "REPLICA"),
+        (pb.FLAVOR_MARIADB, "11.8.2-MariaDB", "SLAVE"),
+    ],
+)
+async def test_restart_statements_have_the_keyword_of_the_version(flavor, version, word):
+    replica = server("db2", "db1")
+    replica.flavor, replica.version = flavor, version
+    discovery = KnownFleet()  # type: ignore[abstract]
+    discovery.snapshot = pb.TopologySnapshot(clusters=SNAPSHOT.clusters, instances=[server("db1"), replica])
+    async with gateway(discovery) as (port, _):
+        statements = (await fetch(port, "/api/restart-replica-statements/db2/3306")).json["Details"]
+    assert statements[:2] == [f"STOP {word} IO_THREAD;", f"STOP {word} SQL_THREAD;"]
+
+
 async def test_lists_omit_servers_that_cannot_serve_their_purpose() -> None:
     discovery = KnownFleet()  # type: ignore[abstract]
     discovery.snapshot = troubled_fleet()

@@ -28,7 +28,7 @@ _LOG_LIMITS: Final = {**dict.fromkeys(_LOG_SIZE_LIMITS, 0), "binlog_expire_logs_
 
 def _gtid_consistency(subject: Subject) -> Verdict:
     """It must change on all members together, and after a check of the workload."""
-    if subject.dialect.mariadb:
+    if not subject.traits.has_gtid_mode:
         return None
     if subject.server.variables is None:
         return subject.unread(VARIABLES)
@@ -234,7 +234,7 @@ def _plugins(subject: Subject) -> Verdict:
     sides = ("source", "replica")
     read = (state.source_enabled, state.replica_enabled)
     missing = [number for number, enabled in enumerate(read) if enabled is None]
-    if not missing or subject.dialect.mariadb:
+    if not missing or not subject.traits.needs_semi_sync_plugins:
         return None
     names = [subject.dialect.semi_sync_words[number] for number in missing]
     installs = (f"INSTALL PLUGIN rpl_semi_sync_{name} SONAME 'semisync_{name}.so'" for name in names)
@@ -252,7 +252,7 @@ def _enough_replicas(subject: Subject) -> Verdict:
     able = [replica for replica in subject.replicas if replica.semi_sync.replica_enabled]
     fix: tuple[tuple[str, ...], str] = ((), "enable semi-sync on another replica, or add a semi-sync replica")
     enough = max(len(able) - 1, 1)  # One of them is promoted in a failover.
-    if not subject.dialect.mariadb and wanted > enough:
+    if not subject.traits.waits_for_one_replica and wanted > enough:
         fix = set_variable(subject.dialect, _name(subject, "source_wait_for_replica_count"), str(enough))
     if len(able) < wanted:
         problem = f"too few semi-sync replicas: each commit needs {wanted}, and it has {len(able)}"

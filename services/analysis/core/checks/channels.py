@@ -151,7 +151,7 @@ def _co_primary_domain(subject: Subject) -> Verdict:
     receives a second number 101, and stops with error 1950. With a domain for each, both transactions are applied.
     """
     settings = subject.instance.settings
-    if not subject.dialect.mariadb or subject.is_primary or settings is None or settings.gtid_domain_id is None:
+    if subject.is_primary or settings is None or settings.gtid_domain_id is None or subject.traits.has_gtid_sets:
         return None
     for partner in subject.replicas:
         domain = partner.settings.gtid_domain_id if partner.settings is not None else None
@@ -288,9 +288,9 @@ def _applies_in_parallel(subject: Subject) -> bool:
     return subject.is_replica and (subject.server.variables is None or workers is None or workers > 1)
 
 
-def _is_mysql(subject: Subject) -> bool:
+def _reuses_relay_log(subject: Subject) -> bool:
     # With GTIDs, MariaDB discards the relay log at the start and fetches the events again.
-    return subject.instance.group is None and not subject.dialect.mariadb
+    return subject.instance.group is None and not subject.traits.discards_relay_log
 
 
 def _event_scheduler(subject: Subject) -> Verdict:
@@ -351,7 +351,7 @@ APPLIER_RULES: Final = (
         "relay-log-recovery",
         Impact.RISK,
         "replication may not resume after a crash, because its relay log can be corrupt",
-        Wanted(("relay_log_recovery",), is_on, "ON", Setting.RESTART, _is_mysql),
+        Wanted(("relay_log_recovery",), is_on, "ON", Setting.RESTART, _reuses_relay_log),
     ),
     Problem(
         "event-scheduler",

@@ -19,6 +19,7 @@ from services.shared.replication.readiness import Peers, Reason, readiness_of
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.traits import Traits
 
 
 class Impact(enum.IntEnum):
@@ -174,6 +175,10 @@ class Subject:
     def channels(self) -> Sequence[ReplicationChannel]:
         """The replication channels of the server."""
         return self.instance.channels_in_use
+
+    @property
+    def traits(self) -> Traits:
+        return self.instance.traits
 
     @property
     def is_primary(self) -> bool:

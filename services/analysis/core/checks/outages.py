@@ -42,7 +42,7 @@ from services.shared.registry.durability import (
 )
 from services.shared.registry.policy import value_text
 from services.shared.replication.readiness import FailedCheck, Grade, Peers, any_by_gtid, readiness_of
-from services.shared.topology.channel import ACCOUNT_ERRORS, TLS_REQUIRED, ReplicationChannel
+from services.shared.topology.channel import TLS_REQUIRED, ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -446,7 +446,7 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
             if source.role not in REPLACED or primary is None or primary.key == replica.key:
                 continue  # The problem is its source, which has its own notice.
             description = f"it still replicates from {source.key}, not from the new primary {primary.key}"
-        elif channel.io_errno in ACCOUNT_ERRORS:  # The error remains when the thread is stopped.
+        elif channel.has_account_error:
             description = f"{channel.source} has refused its login (error {channel.io_errno}: {channel.io_error})"
             advice = by_hand(refused_login_remedy(channel))
         elif channel.is_receiver_stopped:

@@ -35,11 +35,10 @@ def _enable_gtids(subject: Subject, problem: str) -> Fault:
     dialect, statements = subject.dialect, list[str]()
     if subject.primary is not None and not subject.primary.instance.has_flavor_of(subject.instance):
         return Fault(problem, remedy=subject.never_promote)
-    option = "MASTER_USE_GTID = slave_pos" if dialect.mariadb else f"{dialect.source_word}_AUTO_POSITION = 1"
     for channel in subject.channels:
         if not (channel.gtid_positioning or subject.instance.allows_anonymous):
             stop, start = dialect.stop_replica(channel.name), dialect.start_replica(channel.name)
-            statements += str(stop), change_channel(dialect, channel.name, option), str(start)
+            statements += str(stop), change_channel(dialect, channel.name, dialect.gtid_positioning_option), str(start)
     return Fault(problem, tuple(statements), subject.enable_gtids)
 
 

@@ -38,10 +38,11 @@ from services.shared.mysql.privileges import (
     missing_privileges,
 )
 from services.shared.mysql.read_only import exempting_privilege, is_set_by_hand
+from services.shared.topology.server import Flavor
 from services.shared.wording import and_more
 
-_SUPPORTED: Final = {False: ((5, 7), (8, 0), (8, 4), (9, 7)), True: ((10, 11), (11, 8))}
-"""The series of MySQL, and of MariaDB."""
+_SUPPORTED: Final = {Flavor.MYSQL: ((5, 7), (8, 0), (8, 4), (9, 7)), Flavor.MARIADB: ((10, 11), (11, 8))}
+"""The supported series of each flavor."""
 _READ_ONLY: Final = ("read_only", "super_read_only")
 _COMPILED: Final = ("compiled", "compile-time")
 
@@ -63,9 +64,11 @@ def set_read_only(subject: Subject) -> tuple[str, ...]:
 
 def _read_only_at_start(subject: Subject) -> Verdict:
     """Every server should start read-only, whatever its role: a failover may have happened while it was down."""
-    if subject.instance.group is not None or not (subject.dialect.mariadb or subject.dialect.persists_variables):
+    if subject.instance.group is not None or not (
+        subject.traits.forgets_read_only or subject.dialect.persists_variables
+    ):
         return None
-    names = _READ_ONLY[:1] if subject.dialect.mariadb else _READ_ONLY
+    names = _READ_ONLY[:1] if subject.traits.lacks_super_read_only else _READ_ONLY
     starts, variables = _starts_read_only(subject), dict.fromkeys(names, "ON")
     if starts is None:
         return Undecided(
@@ -110,7 +113,7 @@ def _versions(subject: Subject) -> Verdict:
 
 def _supported(subject: Subject) -> Verdict:
     instance = subject.instance
-    supported = _SUPPORTED[subject.dialect.mariadb]
+    supported = _SUPPORTED[subject.dialect.flavor]
     if not instance.version_numbers or instance.version_numbers in supported:
         return None
     if series := " or ".join(
@@ -138,7 +141,7 @@ def _lock_instrument(subject: Subject) -> Verdict:
 
 
 def _performance_schema(subject: Subject) -> Verdict:
-    variable = None if subject.dialect.mariadb else subject.variable("performance_schema")
+    variable = subject.variable("performance_schema") if subject.traits.needs_performance_schema else None
     if variable is None or is_on(variable[1]):
         return None
     _, remedy = set_variable(subject.dialect, "performance_schema", "ON", Setting.FILE)
@@ -251,7 +254,7 @@ def _optional_grants(
 
 def _command_grants(subject: Subject) -> Verdict:
     """On MariaDB these tasks need only BINLOG ADMIN, which `binlog-admin-grant` reports."""
-    return None if subject.dialect.mariadb else _optional_grants(_of_recoveries, COMMAND_TASKS)(subject)
+    return None if subject.traits.has_broad_binlog_admin else _optional_grants(_of_recoveries, COMMAND_TASKS)(subject)
 
 
 def _tag_grant(subject: Subject) -> Verdict:
@@ -300,7 +303,7 @@ def _auth_plugins(subject: Subject) -> Verdict:
 
 def _native_passwords(subject: Subject) -> Verdict:
     """Accounts are replicated, so they are reported once. MySQL 5.7 has no other plugin to change to."""
-    if subject.dialect.mariadb or not subject.is_primary or subject.instance.version_numbers < (8, 0):
+    if not subject.dialect.deprecates_native_passwords or not subject.is_primary:
         return None
     if subject.server.auth_plugins is None:
         return subject.unread(AUTH_PLUGINS)
@@ -317,7 +320,7 @@ def _rejoin_account(subject: Subject) -> Verdict:
     """After a failover in a pair, no channel is left whose account could be copied; MariaDB never shows accounts."""
     if subject.cluster.replication_user or not subject.is_primary or not subject.replicas:
         return None
-    if len(subject.replicas) > 1 and not subject.dialect.mariadb:
+    if len(subject.replicas) > 1 and not subject.traits.hides_channel_password:
         return None
     return Fault(
         "primacy has no replication account with which this server could rejoin after a failover",
@@ -331,7 +334,7 @@ _LOCAL_ADMINISTRATORS: Final = ("root@localhost", "root@127.0.0.1", "root@::1", 
 
 def _unfenced_accounts(subject: Subject) -> Verdict:
     """MariaDB has no `super_read_only`; a session can override the `tx_read_only` of a fence, and a restart ends it."""
-    if not subject.dialect.mariadb or subject.instance.group is not None:
+    if not subject.traits.lacks_super_read_only or subject.instance.group is not None:
         return None
     server = subject.server
     if server.exempt_accounts is None:

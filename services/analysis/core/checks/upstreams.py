@@ -13,7 +13,7 @@ from services.shared.replication.upstreams import (
     described,
     why_immovable,
 )
-from services.shared.topology.channel import ACCOUNT_ERRORS, BINLOG_UNAVAILABLE, ReplicationChannel, UpstreamState
+from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
 
 
@@ -96,7 +96,7 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
         channel, accepted = channel_of(primary, upstream), upstream.channel
         if channel is None:
             yield Seen(primary.key, f"it lacks {described(accepted)}", channel=accepted.name)
-        elif channel.io_errno in BINLOG_UNAVAILABLE:
+        elif channel.source_lacks_binlogs:
             yield _without_binary_log(primary, channel)
         elif channel.is_stopped_by_hand:
             yield _about(primary, accepted, "is stopped")

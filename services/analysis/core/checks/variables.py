@@ -51,7 +51,7 @@ def unlocked(subject: Subject, *statements: str) -> tuple[str, ...]:
     """Return statements that run while `super_read_only` is off, because it would reject them; `read_only` stays on."""
     if subject.instance.super_read_only is not True:
         return statements
-    if subject.dialect.mariadb:
+    if subject.traits.lacks_super_read_only:
         return ("SET GLOBAL read_only = ON", *statements, f"SET GLOBAL read_only = {BINDS_ADMINISTRATORS}")
     return ("SET GLOBAL super_read_only = OFF", *statements, "SET GLOBAL super_read_only = ON")
 
@@ -70,7 +70,7 @@ def with_stopped_appliers(subject: Subject, *statements: str) -> tuple[str, ...]
     dialect = subject.dialect
     stop, start = (
         (dialect.stop_replica, dialect.start_replica)
-        if dialect.mariadb
+        if dialect.changes_need_full_stop
         else (dialect.stop_sql_thread, dialect.start_sql_thread)
     )
     before, after = ([str(verb(channel.name)) for channel in subject.instance.channels] for verb in (stop, start))
@@ -79,7 +79,7 @@ def with_stopped_appliers(subject: Subject, *statements: str) -> tuple[str, ...]
 
 def change(dialect: Dialect, channel: ReplicationChannel, options: Sequence[str]) -> tuple[str, ...]:
     """Return the statements that stop a channel, set options of its receiver, and start it again."""
-    if dialect.mariadb:
+    if dialect.changes_need_full_stop:
         stop, start = dialect.stop_replica(channel.name), dialect.start_replica(channel.name)
     else:
         stop, start = dialect.stop_io_thread(channel.name), dialect.start_io_thread(channel.name)

@@ -21,7 +21,6 @@ from services.shared.advice.replication import (
     stopped_thread_remedy,
 )
 from services.shared.mysql.extra_transactions import Same, compare, why_cannot_catch_up
-from services.shared.replication.upstreams import is_stopped_by_hand
 from services.shared.topology.channel import NO_CONFLICT_ERRORS, UNREADABLE_RELAY_LOG, ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -175,7 +174,7 @@ def advise_stopped_replicas(problem: Problem, source: Instance, inputs: Decision
     """Advise on the first replica of `source` whose channel was stopped without an error."""
     for replica in inputs.cluster.snapshot.direct_replicas(source.key):
         for channel in replica.channels if replica.responds else ():
-            if channel.source == source.key and is_stopped_by_hand(channel):
+            if channel.source == source.key and channel.is_stopped_by_hand:
                 return advise_stopped_channel(Problem(problem.kind, replica.key, channel.name), replica, inputs)
     return problem.manual
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row
-from services.shared.replication.upstreams import channel_of, is_stopped_by_hand, options_of
+from services.shared.replication.upstreams import channel_of, options_of
 from services.shared.topology.channel import Upstream, UpstreamState
 from services.shared.topology.role import Role
 
@@ -29,7 +29,7 @@ def find_upstreams_to_record(inputs: DecisionInput) -> tuple[Upstream, ...] | No
         upstream = upstreams.get(channel.name)
         if upstream is None or upstream.state is UpstreamState.FOUND:
             upstream = Upstream(options_of(channel), server_uuid=record.server_uuid)
-        upstreams[channel.name] = replace(upstream, stopped=is_stopped_by_hand(channel)) if is_working else upstream
+        upstreams[channel.name] = replace(upstream, stopped=channel.is_stopped_by_hand) if is_working else upstream
     servers = inputs.cluster.servers
 
     def has_ended(upstream: Upstream) -> bool:
