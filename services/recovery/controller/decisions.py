@@ -16,7 +16,6 @@ from services.recovery.core.model.cluster.situation import as_read_before_primar
 from services.recovery.core.model.cluster.starts import Start
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Plan, PlanRefusal
-from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.engine.dry_run import plan
@@ -187,19 +186,14 @@ class Decisions:
 
     def _plan(self, action: Action) -> Plan:
         cache = self._plans if action.is_reported or action.is_requested else self._repair_plans
-        key = action.server, action.kind, action.target, action.is_requested, action.accept_loss, action.passes_cooldown
+        key = action.server, action.kind, action.target, action.is_requested, action.options
         return cache.get(key, action.finding.cluster_id, utc_now(), partial(self._dry_run, action))
 
     def _dry_run(self, action: Action) -> Plan:
         """Return the plan of an action without running it. An internal error yields a refused plan."""
         assert action.kind is not None
         situation = self._node.situation(action.server, automatic=not action.is_requested)
-        options = RecoveryOptions(
-            choose_successor=action.kind is RecoveryKind.SWITCHOVER,
-            accept_loss=action.accept_loss,
-            only_unacknowledged=action.passes_cooldown,
-        )
-        situation = replace(situation, kind=action.kind, target=action.target, options=options)
+        situation = replace(situation, kind=action.kind, target=action.target, options=action.options)
         try:
             if action.is_requested and action.kind in (RecoveryKind.REJOIN, RecoveryKind.REBUILD):
                 situation = replace(situation, cluster=as_read_before_primary(situation.cluster, action.server))

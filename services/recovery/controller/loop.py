@@ -512,7 +512,6 @@ class RecoveryApp:
             cluster=self.node.cluster(finding.cluster_id, self._state.snapshot),
             leadership=self._state.leadership,
             lease_live=self.node.lease.live,
-            policy=self._policies.policy(finding.cluster_id, finding.instance),
             records=records,
             now=utc_now(),
             forbidden=self._recoveries.forbids(finding.cluster_id, finding.instance),

@@ -10,11 +10,12 @@ from typing import Any
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import Finding, GateState
-from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions, Loss, LossState
-from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
+from services.recovery.core.model.plan import Loss
+from services.recovery.core.model.recovery import AUTOMATIC, NO_OPTIONS, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.outage import estimate_failure_time
+from services.recovery.core.procedures.planning import with_target
 from services.recovery.core.rules.decision.decision import Action, Row
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid
@@ -121,7 +122,7 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
 
     The journal accepts the recovery only if the cluster record has not changed in the meantime.
     """
-    finding, snapshot = action.finding, node.state.snapshot
+    finding = action.finding
     record = node.state.primaries.get(finding.cluster_id)
     recovery = recovery_of_finding(node, finding, gates)
     if not action.is_reported and not recovery.kind.counts_as_promotion:
@@ -130,20 +131,9 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
         recovery = replace(recovery, cluster_alias=node.state.alias_of(record))
     if action.row is Row.REWIND:
         recovery = replace(recovery, rewound=node.agents.tails()[action.server])
-    if action.row is Row.FAILOVER_BY_SQL:
-        recovery = replace(recovery, options=RecoveryOptions(successor=action.target))
-    elif action.passes_cooldown:
-        recovery = replace(recovery, options=RecoveryOptions(only_unacknowledged=True))
-    elif action.target is not None:
-        loss, errant = _as_recorded(record, snapshot.uuid_of(action.server))
-        recovery = replace(
-            recovery,
-            successor=action.target,
-            successor_server_uuid=snapshot.uuid_of(action.target),
-            loss=loss,
-            extra=errant,
-            options=RecoveryOptions(only_unacknowledged=action.row is Row.ONLY_UNACKNOWLEDGED_WRITES),
-        )
+    if action.target is not None or action.options != NO_OPTIONS:
+        cluster = node.cluster(finding.cluster_id, node.state.snapshot)
+        recovery = with_target(replace(recovery, options=action.options), action.target, cluster)
     return replace(recovery, expected_version=record.version if record is not None else None)
 
 
@@ -154,20 +144,17 @@ def requested_attachment(
 
     `primary` is the record of the cluster. `origin` has the fields `recovery_id` and `started_by`.
     """
-    loss, errant = _as_recorded(primary, server.server_uuid)
-    return _new(
+    recovery = _new(
         node,
         kind,
         primary.cluster_id,
         server.key,
         cluster_alias=node.state.alias_of(primary),
         failed_server_uuid=server.server_uuid,
-        successor=primary.endpoint,
-        successor_server_uuid=primary.server_uuid,
-        loss=loss,
-        extra=errant,
         **origin,
     )
+    recovery = with_target(recovery, primary.endpoint, node.cluster(primary.cluster_id))
+    return replace(recovery, successor_server_uuid=primary.server_uuid)  # Another server may have its address by now.
 
 
 def _new(
@@ -194,18 +181,6 @@ def _new(
         parent_span_id="" if request is None else f"{request.span_id:016x}",
         **{"detect_time": now, **facts},
     )
-
-
-def _as_recorded(record: ClusterRecord | None, server_uuid: str) -> tuple[Loss, ExtraTransactions | None]:
-    """Return what is stored about a former primary: the commits it may have acknowledged, and its errant ones.
-
-    The first result is a `Loss` of state `UNKNOWN` that only carries the acknowledged transactions; a later comparison
-    with the new primary determines the real loss. The second is None if no errant transactions are stored.
-    """
-    member = record.member(server_uuid) if record is not None else None
-    if member is None:
-        return Loss(LossState.UNKNOWN), None
-    return Loss(LossState.UNKNOWN, acknowledged=member.acknowledged or AcknowledgedTransactions()), member.errant
 
 
 def phases_until_start(finding: Finding, failed: Instance | None, now: datetime) -> tuple[PhaseTiming, ...]:

@@ -395,8 +395,9 @@ class Requests:
         return await self._plan_copy(replace(situation.with_readings([member]), failed=server.key), record.cluster_id)
 
     async def _plan_copy(self, situation: Situation, cluster_id: str) -> Plan:
-        primary, situation = self._state.primaries.get(cluster_id), replace(situation, kind=RecoveryKind.REBUILD)
-        plan = await self._plan_attachment(situation, primary.endpoint if primary else None)
+        cluster = self._node.cluster(cluster_id, situation.snapshot)  # A server that is being added has another one.
+        situation = replace(situation, cluster=cluster, kind=RecoveryKind.REBUILD)
+        plan = await self._plan_attachment(situation, None)
         for step in plan.steps if plan.refusal is None else ():
             if step.source is not None and step.get_operations(Clone):
                 tables = await self._node.executor.uncloned_tables(self._instance(step.source))
@@ -410,8 +411,7 @@ class Requests:
 
         The target and its replicas are read again first.
         """
-        server, cluster = situation.failed, situation.cluster
-        listed = cluster.record
+        cluster, listed = situation.cluster, situation.cluster.record
         present = self._known_as(target or (listed.endpoint if listed is not None else None))
         snapshot = situation.snapshot
         if present is not None and present in snapshot.instances:
@@ -422,11 +422,7 @@ class Requests:
         if listed is not None and snapshot.uuid_of(snapshot.known_as(listed.endpoint)) not in ("", listed.server_uuid):
             reason = f"another server has the address of the primary {listed.endpoint}"
             return refuse_plan(situation, (), PlanRefusal.VETO, reason)
-        member = cluster.member_at(server)
-        errant = member.record.errant if member is not None else None
-        return self._dry_run(
-            replace(situation, cluster=replace(cluster, snapshot=snapshot), target=present, extra=errant)
-        )
+        return self._dry_run(replace(situation, cluster=replace(cluster, snapshot=snapshot), target=present))
 
     def primary_key(self, cluster: str) -> InstanceKey:
         """Return the endpoint of the primary of a cluster, given its ID, its alias or a member."""

@@ -583,7 +583,6 @@ class PlannedWorkRequests:
             self._health.get(job.cluster_id),
             {blocked.instance: f"{blocked.reason}; {blocked.advice.text}" for blocked in waits},
             not node.policies.why_not_reconciled(primary),
-            partial(node.policies.allows_changes, job.cluster_id),
             self._recovery,
             str(new_uuid()),
             dict(job.software),

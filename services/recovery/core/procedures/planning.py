@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Final
 
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import Situation
-from services.recovery.core.model.plan import Plan
+from services.recovery.core.model.plan import AcknowledgedTransactions, Loss, LossState, Plan
+from services.recovery.core.model.recovery import NO_OPTIONS, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.degrade import plan_degrade
 from services.recovery.core.procedures.failover import (
@@ -25,6 +28,7 @@ from services.recovery.core.procedures.standby import plan_standby_move
 from services.recovery.core.procedures.stopped_replica import plan_stopped_replica
 from services.recovery.core.procedures.switchover import plan_switchover
 from services.recovery.core.procedures.upstream import plan_upstreams
+from services.shared.topology.key import InstanceKey
 
 _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
     RecoveryKind.DEAD_PRIMARY: plan_failover,
@@ -66,3 +70,22 @@ def choose_kind_if_dead(situation: Situation) -> RecoveryKind:
     if situation.primary.co_primary:  # The writer of a longer ring.
         return RecoveryKind.DEAD_CO_PRIMARY
     return RecoveryKind.DEAD_INTERMEDIATE if situation.primary.sources else RecoveryKind.DEAD_PRIMARY
+
+
+def with_target(recovery: Recovery, target: InstanceKey | None, cluster: Cluster) -> Recovery:
+    """Return a new recovery, real or for a dry run, with the server that it promotes, or compares its server with.
+
+    In the second case, the recovery also gets what is stored about a former primary: its errant transactions, and the
+    commits that it may have acknowledged. Its `Loss` only carries these commits, until a comparison with the target
+    determines the real loss.
+    """
+    if target is None:
+        return recovery
+    if recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
+        return replace(recovery, options=replace(recovery.options or NO_OPTIONS, successor=target))
+    snapshot, loss = cluster.snapshot, Loss(LossState.UNKNOWN)
+    member = None if cluster.record is None else cluster.record.member(snapshot.uuid_of(recovery.failed))
+    if member is not None:
+        loss = replace(loss, acknowledged=member.acknowledged or AcknowledgedTransactions())
+    errant = None if member is None else member.errant
+    return replace(recovery, successor=target, successor_server_uuid=snapshot.uuid_of(target), loss=loss, extra=errant)

@@ -10,8 +10,9 @@ from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.candidates.outcome import ReplicaSet
-from services.recovery.core.procedures.candidates.worst_case import find_weaknesses
+from services.recovery.core.procedures.candidates.worst_case import WeaknessKind, find_weaknesses
 from services.shared.registry.items import Scope
+from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ThreadState
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, running
@@ -66,6 +67,8 @@ def test_readiness_waits_for_a_delayed_replica_as_long_as_the_failover_would() -
 
     def weaknesses(apply_timeout_s: int) -> list:
         means = Means(apply_timeout=timedelta(seconds=apply_timeout_s))
-        return list(find_weaknesses(ReplicaSet.of(Situation(replace(cluster, means=means), P, NOW))))
+        lossless = replace(cluster, policy=Policy(loss_rule=LossRule.LOSSLESS), means=means)
+        return [weakness.kind for weakness in find_weaknesses(ReplicaSet.of(Situation(lossless, P, NOW)))]
 
-    assert weaknesses(10) != weaknesses(60), weaknesses(10)
+    assert WeaknessKind.REFUSED in weaknesses(10)
+    assert WeaknessKind.REFUSED not in weaknesses(60)

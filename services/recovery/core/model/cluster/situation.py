@@ -195,7 +195,7 @@ class Situation:
         registered_uuid: Server UUID of `failed` in the journal; None: no recovery has begun, so the record has it.
         excluded: Replicas that died during this recovery, or could not be promoted, with the reason.
         stuck: Replicas that do not apply their relay log, with the reason.
-        extra: For a rejoin, the classification of the server's errant transactions; None if there is none.
+        extra: In a running rejoin, the classification of the server's errant transactions; None if there is none.
         passed_over: Replicas that were chosen instead of the most advanced replica, and failed to catch up with it.
         dead_intermediates: Dead replicas whose own replicas are candidates. A running failover sets this to the sources
             of the descendants that it has frozen. If None, they are selected from the snapshot.

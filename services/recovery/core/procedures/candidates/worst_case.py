@@ -10,12 +10,12 @@ import enum
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from functools import reduce
 from typing import Final, NamedTuple
 
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
-from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT
 from services.recovery.core.model.servers.positions import with_relay_log_applied
 from services.recovery.core.procedures.candidates.choice import choose_candidate
 from services.recovery.core.procedures.candidates.eligibility import check_loss
@@ -83,7 +83,7 @@ def _generate_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
         if can_pass_on_last_write(replica_set, replica, usual_outcome):
             continue
         outcome = choose_candidate(_with_last_write(replica_set, replica)).best
-        if outcome is not None and _stays_delayed(outcome.candidate):
+        if outcome is not None and _stays_delayed(outcome.candidate, replica_set.cluster.means.apply_timeout):
             outcome = None
         if outcome is not None:
             yield from _find_outcome_weaknesses(replica_set, outcome, replica)
@@ -104,9 +104,9 @@ def _generate_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
         yield Weakness(WeaknessKind.COMMITS_WAIT, primary.key, text)
 
 
-def _stays_delayed(candidate: Instance) -> bool:
+def _stays_delayed(candidate: Instance, apply_timeout: timedelta) -> bool:
     """Return whether a failover would give up on a candidate: MariaDB deletes its relay log if the delay is removed."""
-    return candidate.traits.discards_relay_log and candidate.configured_delay > DEFAULT_APPLY_TIMEOUT
+    return candidate.traits.discards_relay_log and candidate.configured_delay > apply_timeout
 
 
 def _has_no_spare_acknowledger(replica_set: ReplicaSet, receiving: Sequence[Instance]) -> bool:

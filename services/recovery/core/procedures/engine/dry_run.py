@@ -17,7 +17,7 @@ from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.step import RecoveryKind, StepState, number_steps
 from services.recovery.core.procedures.engine.machine import RecoveryMachine
-from services.recovery.core.procedures.planning import plan_recovery
+from services.recovery.core.procedures.planning import plan_recovery, with_target
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.safety.no_avoidable_loss import find_abandoned
 from services.shared.topology.instance import Instance, responding
@@ -84,8 +84,7 @@ def _is_still_shutting_down(situation: Situation) -> bool:
 
 
 def _build_recovery(situation: Situation) -> Recovery:
-    target_is_primary = situation.kind.attaches or situation.kind is RecoveryKind.FENCE
-    return Recovery(
+    recovery = Recovery(
         str(UUID(int=0)),
         situation.kind,
         situation.cluster_id,
@@ -93,10 +92,9 @@ def _build_recovery(situation: Situation) -> Recovery:
         failed_server_uuid=situation.failed_uuid,
         started_by=AUTOMATIC if situation.automatic else "dry run",
         start_time=situation.now,
-        successor=situation.target if target_is_primary else None,
-        extra=situation.extra,
-        options=replace(situation.options, successor=situation.target),
+        options=situation.options,
     )
+    return with_target(recovery, situation.target, situation.cluster)
 
 
 class _ServerModel:

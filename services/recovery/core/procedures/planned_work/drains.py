@@ -54,7 +54,7 @@ from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.items import Scope
-from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, value_text
+from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, Mode, value_text
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -335,7 +335,7 @@ def _close_sessions(context: JobContext, entry: DrainedServer) -> Move | None:
     if entry.clients_left or entry.joining or not server.responds:
         return None
     finished_work = context.work.with_drained(replace(entry, clients_left=True))
-    if not context.may_change(server.key):
+    if context.cluster.policy_of(server.key).mode is not Mode.ACT:
         return Store(finished_work, (f"warning: sessions on {server.key} stay open, because its mode is not `act`",))
     if attempt is None:
         if entry.recovery_id:

@@ -36,7 +36,6 @@ class JobContext:
             view yet.
         blockers: Why primacy does not act on a server, with the remedy.
         is_reconciled: primacy may change the semi-sync settings of the cluster's servers now.
-        may_change: Returns whether the mode of a server is `act`.
         ended: Returns an ended recovery by its ID, or None if it has not started or has left the journal.
         new_id: An unused ID for a recovery.
         software: The results of this request's `Inspect` moves. A server that could not be read has None.
@@ -50,7 +49,6 @@ class JobContext:
     health: ClusterHealth | None
     blockers: Mapping[InstanceKey, str]
     is_reconciled: bool
-    may_change: Callable[[InstanceKey], bool]
     ended: Callable[[str], Recovery | None]
     new_id: str
     software: Mapping[InstanceKey, Software | None]

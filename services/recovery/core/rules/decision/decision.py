@@ -17,7 +17,7 @@ from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Plan
-from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.decision.registry_gates import GateContext
@@ -162,6 +162,15 @@ class Action:
     @property
     def is_fence(self) -> bool:
         return self.kind is RecoveryKind.FENCE
+
+    @property
+    def options(self) -> RecoveryOptions:
+        """The options of the recovery, and of its dry run."""
+        return RecoveryOptions(
+            choose_successor=self.kind is RecoveryKind.SWITCHOVER,
+            only_unacknowledged=self.passes_cooldown or self.row is Row.ONLY_UNACKNOWLEDGED_WRITES,
+            accept_loss=self.accept_loss,
+        )
 
     def is_met_by(self, plan: Plan) -> bool:
         """Return whether the dry run `plan` has succeeded; after a manual promotion, it must choose that server."""

@@ -107,7 +107,7 @@ def _check_block_period(
         recovery, close_time = record.recovery, record.close_time
         if close_time is None or record.acknowledgement is not None:
             continue
-        until = close_time + context.policy.block_period
+        until = close_time + context.cluster.policy_of(finding.instance).block_period
         if starts_cooldown(recovery) and _get_evidence_time(finding, context) < until:
             return Closed(
                 BlockerKind.ANTI_FLAPPING,

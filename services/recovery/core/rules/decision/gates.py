@@ -155,10 +155,11 @@ def _check_consensus_refusal(_: Finding, context: GateContext) -> Closed | None:
     )
 
 
-def _describe_mode(_: Finding, context: GateContext) -> str:
-    if context.policy.mode is Mode.ACT:
-        return f"act, by {context.policy.source_of('mode')}"
-    return f"repair-intermediates, by {context.policy.source_of('repair_intermediates')}"
+def _describe_mode(finding: Finding, context: GateContext) -> str:
+    policy = context.cluster.policy_of(finding.instance)
+    if policy.mode is Mode.ACT:
+        return f"act, by {policy.source_of('mode')}"
+    return f"repair-intermediates, by {policy.source_of('repair_intermediates')}"
 
 
 GATES: Final = (  # The first closed gate is reported.

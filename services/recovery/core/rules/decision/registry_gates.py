@@ -129,7 +129,6 @@ class GateContext:
     """The state against which the gates of an automatic recovery are checked.
 
     Attributes:
-        policy: The policy of the instance, which may differ from the policy of its cluster.
         records: The recoveries of the cluster, and other recoveries that name the instance.
         now: The time, by the clock that also timestamps the records.
         forbidden: Why the consensus service refused to store the last new recovery, as long as the reason has not
@@ -142,7 +141,6 @@ class GateContext:
     cluster: Cluster
     leadership: ConsensusLeader
     lease_live: bool
-    policy: Policy
     records: Sequence[JournalRecord]
     now: datetime
     forbidden: RecoveryForbidden | None = None
@@ -196,13 +194,14 @@ def is_allowed_by_mode(policy: Policy, kind: RecoveryKind | None) -> bool:
 
 
 def check_mode(finding: Finding, context: GateContext) -> Closed | None:
-    mode, source = context.policy.mode, context.policy.source_of("mode")
-    if is_allowed_by_mode(context.policy, finding.recovery):
+    policy = context.cluster.policy_of(finding.instance)
+    mode, source = policy.mode, policy.source_of("mode")
+    if is_allowed_by_mode(policy, finding.recovery):
         return None
     reason = f"the mode is `{mode.value}`, in which primacy changes no server; it comes from {source}"
-    stored = context.policy.sources.get("mode", pb.Policy())
+    stored = policy.sources.get("mode", pb.Policy())
     until = stored.expire_time.ToDatetime(UTC) if stored.HasField("expire_time") else None
-    advice = advise_allowing_changes(context.policy, context.registry)
+    advice = advise_allowing_changes(policy, context.registry)
     return Closed(BlockerKind.POLICY, reason, advice, until, stored.written.owner)
 
 
@@ -265,7 +264,8 @@ def _get_scope_name(scope: Scope, registry: Registry) -> str:
 def check_observers(finding: Finding, context: GateContext) -> Closed | None:
     if not finding.actionable:
         return None  # No server is promoted for this finding.
-    reason = finding.observation.reason_to_wait(context.policy.min_observers, context.policy.without_observers)
+    policy = context.cluster.policy_of(finding.instance)
+    reason = finding.observation.reason_to_wait(policy.min_observers, policy.without_observers)
     if not reason:
         return None
     scope = Scope(finding.cluster_id)
@@ -275,7 +275,7 @@ def check_observers(finding: Finding, context: GateContext) -> Closed | None:
     advice = Advice.of(WaitUntil("enough nodes have the same result")) | Advice.of(
         single_observer.that("lets one node decide")
     )
-    stored = context.policy.sources.get("min_observers", pb.Policy())
+    stored = policy.sources.get("min_observers", pb.Policy())
     return Closed(BlockerKind.OBSERVERS, reason, advice, by=stored.written.owner)
 
 

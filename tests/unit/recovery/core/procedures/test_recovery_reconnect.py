@@ -103,7 +103,7 @@ def restarted(ago: timedelta, *, number: int = 1, failed: Any = P, replicas: tup
 def ask(finding: Finding, *records: JournalRecord, registry: Registry | None = None) -> BlockerKind | None:
     policy = effective_policy(Registry(), CLUSTER)
     leads = ConsensusLeader("node1", "n1:14053", local=True)
-    seen = GateContext(cluster_of(), leads, True, policy, records, NOW, registry=registry or Registry())
+    seen = GateContext(cluster_of(policy=policy), leads, True, records, NOW, registry=registry or Registry())
     blocked = find_first_blocker(finding, seen)
     return blocked.blocker if blocked else None
 

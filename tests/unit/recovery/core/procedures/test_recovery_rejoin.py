@@ -37,6 +37,7 @@ from tests.support.recovery.topologies import (
     record_of,
     replica,
     uuid,
+    with_facts,
 )
 
 N = key("n")
@@ -63,7 +64,8 @@ def plan(
     known: ExtraTransactions | None = None,
     target: InstanceKey | None = N,
 ) -> Plan:
-    return planned(*instances, kind=RecoveryKind.REJOIN, target=target, extra=known)
+    record = None if known is None else with_facts(record_of(present(), diverged=former()), former(), errant=known)
+    return planned(*instances, kind=RecoveryKind.REJOIN, target=target, cluster=cluster_of(record=record))
 
 
 def steps(made: Plan) -> list[str]:

@@ -63,9 +63,9 @@ def ask(finding: Finding = FINDING, **facts: Any) -> BlockerKind | None:
     return blocked.blocker if blocked else None
 
 
-def seen(**facts: Any) -> GateContext:
-    open_gates = GateContext(cluster_of(), LEADS, True, POLICY, (), NOW)
-    return replace(open_gates, **facts)
+def seen(policy: Policy = POLICY, **facts: Any) -> GateContext:
+    context = replace(GateContext(cluster_of(), LEADS, True, (), NOW), **facts)
+    return replace(context, cluster=replace(context.cluster, policy=policy))
 
 
 def test_nothing_blocks_a_dead_primary_for_the_leader() -> None:
