@@ -188,14 +188,14 @@ class Assessor:
                 health.rehearsal.expected_outage.FromTimedelta(outage)
         self._dry_runs.add_apply_time(health)
         rejoining = self._dry_run_rejoins(cluster_id, budget) if cluster.replaced else ()
-        held, has_account = self._evidence.held.get(cluster_id, ()), self._app.node.has_replication_account
+        held = self._evidence.held.get(cluster_id, ())
         if (restore := shared.restore_quorum) is not None:
             held = [replace(wait, advice=restrict_advice_without_quorum(wait.advice, restore)) for wait in held]
             for cause in list_causes(health.conditions):
                 cause.advice.CopyFrom(
                     advice_to_proto(restrict_advice_without_quorum(advice_from_proto(cause.advice), restore))
                 )
-        facts = ClusterFacts(cluster, policy, history, held, now, rejoining, has_account, state.findings)
+        facts = ClusterFacts(cluster, policy, history, held, now, rejoining)
         health.story.CopyFrom(summarize_cluster(health, facts))
         if primary and (
             step := advise_next_step(

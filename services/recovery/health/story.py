@@ -16,7 +16,7 @@ from __future__ import annotations
 import math
 import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
@@ -25,7 +25,7 @@ from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2
 
 from services.recovery.core.model.cluster.cluster import Cluster
-from services.recovery.core.model.finding import RECOVERABLE, BlockedFinding, BlockerKind, Finding
+from services.recovery.core.model.finding import RECOVERABLE, BlockedFinding, BlockerKind
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
@@ -135,8 +135,6 @@ class ClusterFacts:
         history: The cluster's recoveries in the journal, oldest first.
         blocked: The recoveries that wait for an operator or a gate, and that writes or a failover depend on.
         rejoining: The servers that are down, and whose rejoin has passed its dry run.
-        has_replication_account: True if this node's settings name a replication account.
-        findings: The findings of analysis, by server.
     """
 
     cluster: Cluster
@@ -145,8 +143,6 @@ class ClusterFacts:
     blocked: Sequence[BlockedFinding]
     now: datetime
     rejoining: Collection[InstanceKey] = ()
-    has_replication_account: bool = True
-    findings: Mapping[InstanceKey, Finding] = field(default_factory=dict)
 
     @property
     def promotion(self) -> Recovery | None:
@@ -427,7 +423,7 @@ def _find_outage_start(health: pb.ClusterHealth, facts: ClusterFacts) -> datetim
     """Return when writes began to fail: at the last sign of life of the primary, or of its predecessor."""
     times: list[datetime | None] = [_get_condition(health, Condition.TYPE_WRITABLE).transition_time.ToDatetime(UTC)]
     for primary in (server for server in facts.cluster.servers if str(server.key) == health.primary):
-        finding = facts.findings.get(primary.key)
+        finding = facts.cluster.findings.get(primary.key)
         alive_time = (finding.last_contact_time if finding else None) or primary.reading.last_seen_time
         times.append(alive_time if primary.reading.has_failed else None)
         times.append(primary.commit_wait.begin_time if primary.commit_wait else None)
@@ -677,7 +673,7 @@ def _predict_failover(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator
         sentence = Sentence.LOSSLESS_FAILOVER if is_lossless else Sentence.LOSSY_FAILOVER
         yield _Problem([sentence(server=facts.format_name(InstanceKey.parse(health.rehearsal.successor)))])
         primary = facts.cluster.primary.instance if facts.cluster.primary else None
-        if primary and not facts.has_replication_account and needs_account(primary, RecoveryKind.REJOIN):
+        if primary and not facts.cluster.means.has_replication_account and needs_account(primary, RecoveryKind.REJOIN):
             yield _Problem([Sentence.COULD_NOT_REJOIN(server=facts.format_name(primary.key))])
     if health.rehearsal.HasField("successor_lag"):
         server = facts.format_name(InstanceKey.parse(health.rehearsal.successor))
