@@ -4,6 +4,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from lab.nodes.registry_items import policy_item
+from services.recovery.controller.new_recoveries import recovery_of_action
 from services.recovery.core.model.cluster.means import Means
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.hooks import HookPoint
@@ -11,11 +12,12 @@ from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.candidates.outcome import ReplicaSet
 from services.recovery.core.procedures.candidates.worst_case import WeaknessKind, find_weaknesses
+from services.recovery.core.rules.decision.decision import Action, Row
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ThreadState
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.node import Node, running
+from tests.support.recovery.node import FINDING, Node, dead_primary, running
 from tests.support.recovery.side_effect_handlers import FakeCompanion, hook, side_effect_handlers
 from tests.support.recovery.topologies import (
     CLUSTER,
@@ -72,3 +74,11 @@ def test_readiness_waits_for_a_delayed_replica_as_long_as_the_failover_would() -
 
     assert WeaknessKind.REFUSED in weaknesses(10)
     assert WeaknessKind.REFUSED not in weaknesses(60)
+
+
+async def test_adoption_that_passes_the_cooldown_may_lose_as_little_as_its_dry_run() -> None:
+    adoption = Action(Row.FAILOVER_BY_SQL, FINDING, key("a"), passes_cooldown=True)
+
+    recovery = recovery_of_action(Node(dead_primary()).app.node, adoption, ())
+
+    assert recovery.options == RecoveryOptions(key("a"), only_unacknowledged=True)
