@@ -80,6 +80,7 @@ nav:
           - reference/drift.md
           - reference/purges.md
           - reference/routing.md
+          - reference/clients.md
           - reference/discovery.md
       - Installations:
           - reference/packages.md

@@ -28,12 +28,12 @@ def application_url(fleet: Fleet) -> URL:
     return URL.create("mysql+pymysql", account.user, account.password, database="app")
 
 
-def following_engine(fleet: Fleet, follower: PrimaryFollower, **engine_options: Any) -> Engine:
+def following_engine(fleet: Fleet, follower: PrimaryFollower, *, wait_s: float = 30, **engine_options: Any) -> Engine:
     """Return an engine that follows the primary; the caller disposes of it."""
     tls = fleet.primary.tls
     options = {"ssl": tls, "ssl_disabled": tls is None, "connect_timeout": 10, "read_timeout": 30}
     engine = create_engine(application_url(fleet), connect_args=options, **engine_options)
-    follow_primary(engine, follower)
+    follow_primary(engine, follower, wait_s=wait_s)
     return engine
 
 
@@ -58,7 +58,7 @@ async def writing_with_client(suite: Suite, fleet: Fleet) -> AsyncIterator[Route
     """Start the application; yield it once it writes."""
     cluster_id = (await suite.running[0].primaries())[fleet.primary.endpoint].cluster_id
     nodes = [node.node.endpoint(Service.CONSENSUS) for node in suite.nodes]
-    with PrimaryFollower(cluster_id, nodes) as follower, contextlib.ExitStack() as stack:
+    with PrimaryFollower(cluster_id, nodes, cache=False) as follower, contextlib.ExitStack() as stack:
         # Not by `execution_options`, which sets the level at each checkout and return: two more round trips per row,
         # whose errors SQLAlchemy does not recognise as a lost connection.
         engine = following_engine(fleet, follower, isolation_level="AUTOCOMMIT")

@@ -96,7 +96,7 @@ class PooledApplication:
 def with_client(fleet: Fleet, cluster: str, nodes: list[str]) -> Iterator[PooledApplication]:
     """Run an application that uses primacy's Python client; `nodes` are the consensus services."""
     with (
-        PrimaryFollower(cluster, nodes) as follower,
+        PrimaryFollower(cluster, nodes, cache=False) as follower,
         PooledApplication(following_engine(fleet, follower, pool_size=_POOL_SIZE)) as application,
     ):
         yield application

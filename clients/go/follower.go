@@ -1,198 +1,242 @@
-// Package primacy connects database/sql to the primary of a cluster, and follows it through failovers and switchovers.
 package primacy
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"net"
 	"sync"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"primacy/client/internal/consensusv1"
 )
 
-const (
-	watchPrimary = "/primacy.consensus.v1.PrimaryService/WatchPrimary"
-	// A frozen node cannot end its stream, so each stream is renewed after this time.
-	streamDeadline = 5 * time.Second
-	// How long a connection waits for the first response of any node.
-	firstResponse = 10 * time.Second
-	retryPause    = 500 * time.Millisecond
-)
+const watchPrimary = "/primacy.consensus.v1.PrimaryService/WatchPrimary"
 
-// ErrNoPrimary is wrapped, together with the last error of each node, if no node has reported the primary yet.
-var ErrNoPrimary = errors.New("primacy: no node has reported the primary")
-
-// Config names a cluster and the nodes that manage it.
-type Config struct {
-	// Cluster is its alias or id.
-	Cluster string
-	// Nodes are the consensus services as host:port, by default port 14054.
-	Nodes []string
-	// TLS has the authority of the nodes and the certificate of this client; nil means plain text.
-	TLS *tls.Config
-	// Token is an optional bearer token. It requires TLS, except on loopback.
-	Token string
+// Primary is what the nodes have reported about the primary of a cluster.
+type Primary struct {
+	// Endpoint is its host:port.
+	Endpoint string
+	// ClusterID is the UUID of its cluster.
+	ClusterID string
+	// Epoch increases with every change of the primary. The epochs of two clusters do not compare.
+	Epoch uint64
+	// WritesClosed is true while an operator has closed the writes of the cluster.
+	WritesClosed bool
+	// Age is the time since a node last reported it, normally less than two seconds.
+	Age time.Duration
 }
 
-// epoch identifies the term of one primary; the numbers of two clusters do not compare.
-type epoch struct {
+// route is one period in which a server is the primary. Connections of an earlier route must not be used.
+type route struct {
+	endpoint string
+	// ctx ends with the route.
+	ctx    context.Context
+	cancel context.CancelFunc
+
+	// The following fields are guarded by the lock of the follower.
+
+	// clusterID and epoch are zero until a node has reported this route.
 	clusterID string
-	number    uint64
+	epoch     uint64
+	// staysReadOnly is set if the nodes have confirmed the server for a whole wait, in which it was read-only.
+	staysReadOnly bool
 }
 
-// follower has a stream to each node, and keeps the newest response of any of them.
+// follower keeps the newest response of any node, and the route that follows from it.
 type follower struct {
-	config Config
-	// onChange is called under the lock for a new epoch, and when a drain begins.
+	config  Config
+	streams *streams
+	cache   *answerCache
+	// ctx ends when the connector is closed.
+	ctx     context.Context
+	started time.Time
+	// onChange is called under the lock for a new route, and when a drain begins.
 	onChange func()
 
-	mu         sync.Mutex
-	epoch      epoch
-	endpoint   string
-	revision   uint64
+	mu     sync.Mutex
+	answer *answer
+	last   *lastPrimary
+	route  *route
+	// isTrusted is set once a node or the servers have shown the route, so that it is more than a cached answer.
+	isTrusted  bool
 	drainIndex uint64
 	drainEnd   time.Time
-	problems   map[string]error
 	// changed is closed and replaced with each new state.
 	changed chan struct{}
 }
 
-func (config Config) validate() error {
-	if config.Cluster == "" || len(config.Nodes) == 0 {
-		return errors.New("primacy: Cluster and Nodes are required")
-	}
-	for _, node := range config.Nodes {
-		host, _, err := net.SplitHostPort(node)
-		if err != nil {
-			return fmt.Errorf("primacy: %w", err)
-		}
-		if config.Token != "" && config.TLS == nil && host != "localhost" && !net.ParseIP(host).IsLoopback() {
-			return errors.New("primacy: a token is sent only over TLS or to loopback; set TLS")
+func (f *follower) start(ctx context.Context, config Config, onChange func()) {
+	f.ctx, f.config, f.onChange = ctx, config, onChange
+	f.started, f.changed = time.Now(), make(chan struct{})
+	if f.cache = startCache(ctx, config); f.cache != nil {
+		if cached := f.cache.load(); cached != nil {
+			f.take(cached)
 		}
 	}
+	f.streams = &streams{
+		config:      config,
+		method:      watchPrimary,
+		subject:     "primary of " + config.Cluster,
+		request:     &consensusv1.WatchPrimaryRequest{Cluster: config.Cluster},
+		newResponse: func() proto.Message { return new(consensusv1.WatchPrimaryResponse) },
+		receive: func(_ string, response proto.Message) error {
+			return f.receive(response.(*consensusv1.WatchPrimaryResponse))
+		},
+	}
+	f.streams.start(ctx)
+}
+
+// Primary returns the newest primary that a node has reported since the start, or false if none has. It does not wait.
+// While no node responds, its Age grows, and connections may lead to another server that has taken over.
+func (f *follower) Primary() (Primary, bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !f.hasResponse() {
+		return Primary{}, false
+	}
+	primary := f.answer.response.GetPrimary()
+	return Primary{
+		Endpoint:     primary.GetEndpoint(),
+		ClusterID:    primary.GetClusterId(),
+		Epoch:        primary.GetEpoch(),
+		WritesClosed: primary.GetWritesClosed(),
+		Age:          time.Since(f.answer.time),
+	}, true
+}
+
+// await returns true as soon as a condition holds, or false when the context ends. It checks under the lock.
+func (f *follower) await(ctx context.Context, condition func() bool) bool {
+	for {
+		f.mu.Lock()
+		holds, changed := condition(), f.changed
+		f.mu.Unlock()
+		if holds {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-time.After(firstPause): // Some conditions change only with time, such as the end of a drain.
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// holds returns a condition that needs the lock.
+func (f *follower) holds(condition func() bool) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return condition()
+}
+
+func (f *follower) receive(response *consensusv1.WatchPrimaryResponse) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	primary := response.GetPrimary()
+	if err := f.checkEpoch(primary); err != nil {
+		return err
+	}
+	if f.hasResponse() && response.GetRevision() <= f.answer.response.GetRevision() {
+		switch known := f.answer.response.GetPrimary(); {
+		case primary.GetClusterId() != known.GetClusterId():
+			return nil // The alias has moved to the known cluster since.
+		case primary.GetEpoch() == known.GetEpoch():
+			response = f.answer.response
+		}
+	}
+	f.take(&answer{response: response, time: time.Now()})
+	if f.cache != nil {
+		f.cache.save(*f.answer)
+	}
+	if drain := response.GetPrimary().GetDrain(); drain == nil {
+		f.drainEnd = time.Time{}
+	} else if drain.GetLogIndex() != f.drainIndex { // Repeated reports never extend a drain.
+		f.drainIndex, f.drainEnd = drain.GetLogIndex(), time.Now().Add(drain.GetRemaining().AsDuration())
+		f.onChange()
+	}
+	f.announce()
 	return nil
 }
 
-// isDraining reports whether new transactions should wait. The caller holds the lock.
+// The callers of the following methods hold the lock.
+
+// checkEpoch rejects a primary that is older than the last answer.
+func (f *follower) checkEpoch(primary *consensusv1.Primary) error {
+	if primary == nil {
+		return errors.New("the response has no primary")
+	}
+	if f.answer == nil {
+		return nil
+	}
+	known := f.answer.response.GetPrimary()
+	if primary.GetClusterId() != known.GetClusterId() || primary.GetEpoch() >= known.GetEpoch() {
+		return nil
+	}
+	err := fmt.Errorf("epoch %d is older than %d", primary.GetEpoch(), known.GetEpoch())
+	if !f.answer.isCached {
+		return err
+	}
+	// The epochs of a group that was installed again start at 1, but it has published its primary later.
+	isLater := primary.GetPublishTime().GetSeconds() > known.GetPublishTime().GetSeconds()
+	if isLater || primary.GetEndpoint() == known.GetEndpoint() {
+		return nil
+	}
+	return fmt.Errorf("%w; if the group was reset, delete %s and restart this program", err, f.cache.file)
+}
+
+func (f *follower) take(newest *answer) {
+	primary, current := newest.response.GetPrimary(), f.route
+	f.answer, f.last, f.isTrusted = newest, lastPrimaryOf(newest), !newest.isCached
+	isSameEpoch := current != nil && current.clusterID == primary.GetClusterId() && current.epoch == primary.GetEpoch()
+	// The return of the nodes ends no transaction.
+	if current == nil || current.endpoint != primary.GetEndpoint() || (current.clusterID != "" && !isSameEpoch) {
+		f.replaceRoute(primary.GetEndpoint())
+	}
+	if !newest.isCached && !isSameEpoch {
+		// Not under the lock, which every checkout needs.
+		go f.config.Logger.Info("primacy: primary of "+f.config.Cluster, "server", f.route.endpoint, "epoch", primary.GetEpoch())
+	}
+	if !newest.isCached {
+		f.route.clusterID, f.route.epoch = primary.GetClusterId(), primary.GetEpoch()
+	}
+}
+
+func (f *follower) replaceRoute(endpoint string) {
+	if f.route != nil {
+		f.route.cancel()
+	}
+	f.route = &route{endpoint: endpoint}
+	f.route.ctx, f.route.cancel = context.WithCancel(context.Background())
+	f.onChange()
+	f.announce()
+}
+
+func (f *follower) announce() {
+	close(f.changed)
+	f.changed = make(chan struct{})
+}
+
+func (f *follower) hasResponse() bool {
+	return f.answer != nil && !f.answer.isCached
+}
+
+// isConfirmed reports whether a node has just reported the primary.
+func (f *follower) isConfirmed() bool {
+	return f.hasResponse() && time.Since(f.answer.time) < silence
+}
+
+// isStarting reports whether the first response may still arrive in time.
+func (f *follower) isStarting() bool {
+	return !f.hasResponse() && time.Since(f.started) < silence && !f.streams.haveFailedEverywhere()
+}
+
+// isDraining reports whether new transactions should wait.
 func (f *follower) isDraining() bool {
 	return time.Now().Before(f.drainEnd)
 }
 
-// await returns the primary, once it is known and not draining. The last one stays in use while no node responds.
-func (f *follower) await(ctx context.Context) (string, epoch, error) {
-	giveUp := time.Now().Add(firstResponse)
-	for {
-		f.mu.Lock()
-		endpoint, current, until, changed := f.endpoint, f.epoch, f.drainEnd, f.changed
-		problems := fmt.Sprint(f.problems)
-		f.mu.Unlock()
-		if endpoint == "" {
-			until = giveUp
-		}
-		if !time.Now().Before(until) {
-			if endpoint == "" {
-				return "", current, fmt.Errorf("%w of %s: %s", ErrNoPrimary, f.config.Cluster, problems)
-			}
-			return endpoint, current, nil
-		}
-		select {
-		case <-changed:
-		case <-time.After(time.Until(until)):
-		case <-ctx.Done():
-			return "", current, ctx.Err()
-		}
-	}
-}
-
-// follow reads the streams of one node until the context ends.
-func (f *follower) follow(ctx context.Context, node string) {
-	for ctx.Err() == nil {
-		err := f.watch(ctx, node)
-		f.mu.Lock()
-		f.problems[node] = err
-		f.mu.Unlock()
-		select {
-		case <-time.After(retryPause):
-		case <-ctx.Done():
-		}
-	}
-}
-
-// watch renews streams on one connection until one fails, or stays silent.
-func (f *follower) watch(ctx context.Context, node string) error {
-	transport := insecure.NewCredentials()
-	if f.config.TLS != nil {
-		transport = credentials.NewTLS(f.config.TLS)
-	}
-	// HTTPS_PROXY is meant for the internet. Nodes are reached directly, like the databases.
-	channel, err := grpc.NewClient(node, grpc.WithTransportCredentials(transport), grpc.WithNoProxy())
-	if err != nil {
-		return err
-	}
-	defer channel.Close()
-	if f.config.Token != "" {
-		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+f.config.Token)
-	}
-	for {
-		if responded, err := f.read(ctx, channel); !responded || status.Code(err) != codes.DeadlineExceeded {
-			return err
-		}
-	}
-}
-
-func (f *follower) read(ctx context.Context, channel *grpc.ClientConn) (responded bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, streamDeadline)
-	defer cancel()
-	stream, err := channel.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, watchPrimary)
-	if err != nil {
-		return false, err
-	}
-	// RecvMsg reports the errors of both calls.
-	_ = stream.SendMsg(&consensusv1.WatchPrimaryRequest{Cluster: f.config.Cluster})
-	_ = stream.CloseSend()
-	for {
-		response := new(consensusv1.WatchPrimaryResponse)
-		if err := stream.RecvMsg(response); err != nil {
-			return responded, err
-		}
-		responded = true
-		f.receive(response)
-	}
-}
-
-func (f *follower) receive(response *consensusv1.WatchPrimaryResponse) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	primary := response.GetPrimary()
-	reported := epoch{primary.GetClusterId(), primary.GetEpoch()}
-	isNewer := response.GetRevision() > f.revision
-	if reported.clusterID == f.epoch.clusterID && reported != f.epoch {
-		isNewer = reported.number > f.epoch.number
-	}
-	if !isNewer {
-		return
-	}
-	hasChanged := reported != f.epoch
-	f.epoch, f.endpoint, f.revision = reported, primary.GetEndpoint(), response.GetRevision()
-	if drain := primary.GetDrain(); drain == nil {
-		f.drainEnd = time.Time{}
-	} else if drain.GetLogIndex() != f.drainIndex { // Repeated reports never extend a drain.
-		f.drainIndex, f.drainEnd = drain.GetLogIndex(), time.Now().Add(drain.GetRemaining().AsDuration())
-		hasChanged = true
-	}
-	if hasChanged {
-		f.onChange()
-	}
-	close(f.changed)
-	f.changed = make(chan struct{})
+func (f *follower) hasClosedWrites() bool {
+	return f.last != nil && f.last.writesClosed
 }

@@ -1,4 +1,4 @@
-// Prints the primary of a cluster whenever it changes: follow CLUSTER NODE:14054...
+// Prints the primary of a cluster whenever it changes: follow CLUSTER NODE:14053...
 package main
 
 import (
@@ -21,7 +21,7 @@ const streamDeadline = 3 * time.Second
 
 func main() {
 	if len(os.Args) < 3 {
-		log.Fatal("usage: follow CLUSTER NODE:14054...")
+		log.Fatal("usage: follow CLUSTER NODE:14053...")
 	}
 	cluster, nodes := os.Args[1], os.Args[2:]
 	var current *consensusv1.Primary

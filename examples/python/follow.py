@@ -1,6 +1,6 @@
 """Prints the server that a SQLAlchemy engine uses, whenever it changes.
 
-DATABASE_URL=mysql+pymysql://app:PASSWORD@/shop python follow.py CLUSTER NODE:14054...
+DATABASE_URL=mysql+pymysql://app:PASSWORD@/shop python follow.py CLUSTER NODE:14053...
 """
 
 import os
@@ -25,6 +25,6 @@ while True:
         if server != current:
             current = server
             print(f"epoch {follower.primary().epoch}: {server}", flush=True)
-    except OperationalError as error:  # Transactions fail until a failover has ended.
+    except OperationalError as error:  # A transaction that was open at a failover: repeat it.
         print(error.orig, file=sys.stderr)
     time.sleep(0.1)

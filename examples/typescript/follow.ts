@@ -1,4 +1,4 @@
-// Prints the primary of a cluster whenever it changes: node build/follow.js CLUSTER NODE:14054...
+// Prints the primary of a cluster whenever it changes: node build/follow.js CLUSTER NODE:14053...
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Code, ConnectError, createClient } from "@connectrpc/connect";
@@ -11,7 +11,7 @@ const STREAM_DEADLINE_MS = 3000;
 
 const [cluster, ...nodes] = process.argv.slice(2);
 if (nodes.length === 0) {
-  console.error("usage: follow CLUSTER NODE:14054...");
+  console.error("usage: follow CLUSTER NODE:14053...");
   process.exit(2);
 }
 

@@ -82,7 +82,7 @@ async def main(languages: Sequence[str]) -> None:
         old, leader = fleet.primary, await suite.leader()
         frozen, other = (node for node in suite.nodes if node is not leader)
         cluster_id = (await leader.primaries())[old.endpoint].cluster_id
-        arguments = (cluster_id, *(node.node.endpoint(Service.CONSENSUS) for node in (frozen, other, leader)))
+        arguments = (cluster_id, *(node.node.endpoint(Service.RECOVERY) for node in (frozen, other, leader)))
         environment = {**os.environ, "DATABASE_URL": application_url(fleet).render_as_string(hide_password=False)}
 
         examples = [Example(language, directory) for language in languages]

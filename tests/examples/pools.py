@@ -60,7 +60,7 @@ async def main() -> int:
         }
         url = f"jdbc:mysql://127.0.0.1:{installation.proxy_port}/app?allowPublicKeyRetrieval=true"
         commands = {
-            "go": ("clients/go/build/write", installation.cluster, node.endpoint(Service.CONSENSUS)),
+            "go": ("clients/go/build/write", installation.cluster, node.endpoint(Service.RECOVERY)),
             "hikari": ("java", "-cp", "examples/hikari/build/*", "examples/hikari/Write.java", url),
         }
         for name, command in commands.items():

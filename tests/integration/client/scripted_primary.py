@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Self
 
@@ -12,14 +12,16 @@ from primacy.consensus.v1 import primary_pb2, primary_pb2_grpc
 
 
 class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
-    """Sends the newest scripted response once on each stream, and is silent otherwise. Serves while it is entered.
+    """Sends the newest scripted response on each stream. Serves while it is entered.
 
     Attributes:
         stream_count: Streams that were opened.
-        is_failing: New streams fail, each with another message.
+        is_failing: Streams fail, each with another message.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, repeats: bool = False) -> None:
+        """Create it; unless it `repeats` its response as a real node does, a stream is silent between changes."""
+        self._repeats = repeats
         self.stream_count = 0
         self.is_failing = False
         self._changed = threading.Condition()
@@ -37,13 +39,32 @@ class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
         self._server.stop(None).wait()
         self._threads.shutdown()
 
-    def publish(self, endpoint: str, *, epoch: int, revision: int, cluster_id: str = "c1", notify: bool = True) -> None:
+    def publish(
+        self,
+        endpoint: str,
+        *,
+        epoch: int,
+        revision: int,
+        cluster_id: str = "c1",
+        notify: bool = True,
+        publish_time: int = 0,
+        former: str = "",
+        writes_closed: bool = False,
+    ) -> None:
         """Replace the primary; without `notify`, only new streams get it."""
         host, _, port = endpoint.rpartition(":")
         primary = primary_pb2.Primary(cluster_id=cluster_id, endpoint=endpoint, host=host, port=int(port), epoch=epoch)
+        primary.publish_time.seconds, primary.writes_closed = publish_time, writes_closed
+        if former:
+            primary.former.add(endpoint=former)
         with self._changed:
             self._response = primary_pb2.WatchPrimaryResponse(primary=primary, revision=revision, changed=notify)
             self._changed.notify_all()
+
+    def has_renewed(self, count: int) -> Callable[[], bool]:
+        """Return a condition that is true once so many further streams have been opened."""
+        wanted = self.stream_count + count
+        return lambda: self.stream_count >= wanted
 
     def report_late_drain(self) -> None:
         """Add a drain whose deadline has passed to the primary; call it before a stream is opened."""
@@ -52,11 +73,15 @@ class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
 
     def WatchPrimary(self, request: Any, context: Any) -> Iterator[primary_pb2.WatchPrimaryResponse]:
         self.stream_count += 1
-        if self.is_failing:
-            context.abort(grpc.StatusCode.UNAVAILABLE, f"no leader for stream {self.stream_count}")
         sent = None
         while context.is_active():
+            if self.is_failing:
+                context.abort(grpc.StatusCode.UNAVAILABLE, f"no leader for stream {self.stream_count}")
             with self._changed:
+                if self._repeats and sent is self._response:
+                    self._changed.wait(0.3)
+                    sent = None
+                    continue
                 response = self._response
                 if response is None or response is sent or (sent is not None and not response.changed):
                     self._changed.wait(0.05)

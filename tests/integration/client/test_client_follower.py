@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from pathlib import Path
 
 import grpc
@@ -55,12 +55,6 @@ def fails_with(follower: PrimaryFollower, problem: str) -> Awaitable[bool]:
         return problem in str(error.value)
 
     return eventually(has_failed, within=60)
-
-
-def stream_is_renewed(node: ScriptedPrimaryService) -> Callable[[], bool]:
-    """Return a condition that is true once the client has read a whole new stream."""
-    wanted = node.stream_count + 2
-    return lambda: node.stream_count >= wanted
 
 
 async def test_follows_despite_a_frozen_node_and_keeps_the_primary_without_any_node(tmp_path: Path) -> None:
@@ -142,7 +136,7 @@ async def test_only_a_newer_response_replaces_the_primary(
         follower.on_change(lambda primary: endpoints.append(primary.endpoint))
         await follows(follower, "db1:3306")
         second.publish("db2:3306", cluster_id=cluster_id, epoch=epoch, revision=revision)
-        await eventually(stream_is_renewed(second), within=60)
+        await eventually(second.has_renewed(2), within=60)  # The client has read a whole new stream.
         await follows(follower, expected)
     assert endpoints == list(dict.fromkeys(("db1:3306", expected)))
 

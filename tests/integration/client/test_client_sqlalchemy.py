@@ -39,6 +39,7 @@ async def test_no_connection_uses_the_former_primary(lab: Lab, nodes: tuple[Scri
         idle.close()
         await eventually(lambda: has_sessions(3), within=30)
 
+        await new.execute("SET GLOBAL read_only = OFF")
         node.publish(new.endpoint, epoch=2, revision=2)
         await eventually(lambda: has_sessions(2), within=30, message="the idle connection is closed")
         with engine.connect() as connection:
@@ -63,9 +64,9 @@ async def test_login_after_the_deadline_of_a_drain_needs_a_writable_primary(
     fleet = await lab.deploy("p", flavor=Flavor.MARIADB)
     nodes[0].publish(fleet.primary.endpoint, epoch=1, revision=1)
     nodes[0].report_late_drain()
-    with PrimaryFollower("shop", [nodes[0].endpoint]) as follower:
+    with PrimaryFollower("shop", [nodes[0].endpoint], stream_deadline_s=1) as follower:
         follower.primary(60)
-        engine = following_engine(fleet, follower)
+        engine = following_engine(fleet, follower, wait_s=3)
         engine.connect().close()
         engine.dispose()
         await fleet.primary.execute("SET GLOBAL read_only = ON")

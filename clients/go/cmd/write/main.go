@@ -1,5 +1,5 @@
 // Inserts rows through the connector, and prints the port of the server or the error of each transaction:
-// DSN='app:PASSWORD@/app' write CLUSTER NODE:14054...
+// DSN='app:PASSWORD@/app' write CLUSTER NODE:14053...
 package main
 
 import (
@@ -18,7 +18,7 @@ import (
 func main() {
 	database, err := mysql.ParseDSN(os.Getenv("DSN"))
 	if err != nil || len(os.Args) < 3 {
-		log.Fatal("usage: DSN='app:PASSWORD@/app' write CLUSTER NODE:14054...")
+		log.Fatal("usage: DSN='app:PASSWORD@/app' write CLUSTER NODE:14053...")
 	}
 	connector, err := primacy.NewConnector(primacy.Config{Cluster: os.Args[1], Nodes: os.Args[2:]}, database)
 	if err != nil {

@@ -9,14 +9,14 @@ import primacy.consensus.v1.Primary;
 import primacy.consensus.v1.PrimaryServiceGrpc;
 import primacy.consensus.v1.WatchPrimaryRequest;
 
-/** Prints the primary of a cluster whenever it changes: Follow CLUSTER NODE:14054... */
+/** Prints the primary of a cluster whenever it changes: Follow CLUSTER NODE:14053... */
 public final class Follow {
   // A frozen node cannot end its stream, so every stream has a deadline.
   private static final long STREAM_DEADLINE_S = 3;
 
   public static void main(String[] arguments) throws InterruptedException {
     if (arguments.length < 2) {
-      System.err.println("usage: Follow CLUSTER NODE:14054...");
+      System.err.println("usage: Follow CLUSTER NODE:14053...");
       System.exit(2);
     }
     var request = WatchPrimaryRequest.newBuilder().setCluster(arguments[0]).build();

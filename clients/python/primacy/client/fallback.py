@@ -1,0 +1,176 @@
+"""Finds the primary on the servers themselves, while no node responds.
+
+The last answer may have missed a failover, and a server that is writable need not be the primary. For example:
+
+1. The nodes report db1, and the application stops.
+2. db1 crashes, and db2 is promoted.
+3. The nodes stop. db1 starts again, writable, because its option file lacks `read_only`.
+4. The application starts. If it asked only db1, it would write rows that the cluster never gets.
+
+`docs/reference/clients.md` has the rules. The queries need no privilege.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Final, Self
+
+from primacy.client.cache import Answer
+
+_VARIABLES: Final = (
+    "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'hostname', 'port', 'server_id', 'server_uuid')"
+)
+_STATUS: Final = (
+    "SHOW GLOBAL STATUS WHERE Variable_name IN"
+    " ('Uptime', 'wsrep_ready', 'Slaves_running', 'Rpl_semi_sync_replica_status', 'Rpl_semi_sync_slave_status')"
+)
+_MYSQL_ORIGIN: Final = "SELECT variable_source FROM performance_schema.variables_info WHERE variable_name = 'read_only'"
+_MARIADB_ORIGIN: Final = (
+    "SELECT global_value_origin FROM information_schema.system_variables WHERE variable_name = 'read_only'"
+)
+_IF_WRITABLE: Final = "SELECT 1 FROM DUAL WHERE CONCAT(@@read_only) IN ('0', 'OFF')"
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """What a server reports about itself.
+
+    Attributes:
+        identity: The same under all names of one server.
+        time_s: The monotonic time of the reading.
+        server_uuid: Empty on MariaDB.
+        was_opened: A statement has set `read_only` since its start, as a promotion does. None = unknown.
+        replicates: False also means unknown: MySQL shows it only for a semi-synchronous replica.
+    """
+
+    identity: str
+    is_writable: bool
+    time_s: float
+    uptime_s: int
+    server_uuid: str = ""
+    was_opened: bool | None = None
+    replicates: bool = False
+    is_galera: bool = False
+
+    def has_run_since(self, time_s: float) -> bool:
+        return self.uptime_s + 1 >= self.time_s - time_s  # The server counts whole seconds.
+
+
+Readings = Mapping[str, Reading | None]
+"""By endpoint, beginning with the last primary. None = the server does not respond."""
+
+
+@dataclass(frozen=True, slots=True)
+class LastPrimary:
+    """The server that was last known to be the primary.
+
+    Attributes:
+        time_s: The monotonic time of that knowledge.
+        members: The servers of its cluster, including itself; empty = unknown.
+        replaced: Servers that are not its replicas, such as former primaries that have not rejoined.
+    """
+
+    endpoint: str
+    time_s: float
+    server_uuid: str = ""
+    writes_closed: bool = False
+    members: tuple[str, ...] = ()
+    replaced: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, answer: Answer) -> Self:
+        primary = answer.response.primary
+        replaced = tuple(former.endpoint for former in primary.former if former.endpoint != primary.endpoint)
+        return cls(primary.endpoint, answer.time_s, primary.server_uuid, primary.writes_closed, (), replaced)
+
+    def is_still_primary(self, reading: Reading) -> bool:
+        """Return whether its server may be used without a check of the others."""
+        return (reading.is_writable or self.writes_closed) and reading.has_run_since(self.time_s)
+
+
+class Undecided(Exception):
+    """The servers do not show which of them is the primary."""
+
+
+def choose_primary(last: LastPrimary | None, readings: Readings) -> LastPrimary:
+    """Return the primary that the readings show, or raise `Undecided`."""
+    servers: dict[str, tuple[str, Reading]] = {}
+    for endpoint, reading in readings.items():
+        if reading is not None:
+            servers.setdefault(reading.identity, (endpoint, reading))
+    writable = [(endpoint, reading) for endpoint, reading in servers.values() if reading.is_writable]
+    if not writable:
+        if last is not None and last.writes_closed and (reading := readings.get(last.endpoint)):
+            return replace(last, time_s=reading.time_s)
+        raise Undecided("no server is writable")
+    # Every member of a Galera cluster may be written to.
+    if len(writable) > 1 and not all(reading.is_galera for _, reading in writable):
+        raise Undecided(f"several servers are writable: {', '.join(endpoint for endpoint, _ in writable)}")
+    endpoint, reading = writable[0]
+    if problem := _why_not_primary(endpoint, reading, last, readings):
+        raise Undecided(f"only {endpoint} is writable, but {problem}")
+    if last is None:
+        return LastPrimary(endpoint, reading.time_s, members=tuple(readings))
+    # A primary that has not been seen read-only may still be writable when it returns.
+    replaced = last.replaced if readings.get(last.endpoint) else (*last.replaced, last.endpoint)
+    return LastPrimary(endpoint, reading.time_s, members=tuple(readings), replaced=replaced)
+
+
+def _why_not_primary(endpoint: str, reading: Reading, last: LastPrimary | None, readings: Readings) -> str:
+    if last is None:
+        return "it is a replica" if reading.replicates and not reading.was_opened else ""
+    if endpoint == last.endpoint and last.server_uuid and reading.server_uuid not in ("", last.server_uuid):
+        return "it is another server than the last primary at that address"
+    if reading.is_galera:
+        return ""
+    if endpoint in last.replaced:
+        return "it was replaced, and has not rejoined"
+    if reading.was_opened:
+        return ""
+    if endpoint != last.endpoint:
+        return "" if reading.was_opened is None and reading.has_run_since(last.time_s) else "it has not been promoted"
+    if reading.has_run_since(last.time_s):
+        return ""
+    # A server that was promoted meanwhile would be writable, unless it has restarted too.
+    others = [other for other in readings.values() if other is None or other.identity != reading.identity]
+    if (others or last.members) and all(other is not None and other.has_run_since(last.time_s) for other in others):
+        return ""
+    return "it has restarted, and another server may have been promoted meanwhile"
+
+
+def read_server(connection: Any) -> Reading:
+    """Return the reading of the server of a DB-API connection."""
+    time_s = time.monotonic()
+    values = {row[0].lower(): row[1] for query in (_VARIABLES, _STATUS) for row in query_rows(connection, query)}
+    origins = []
+    with contextlib.suppress(Exception):  # MySQL 5.7 lacks the table. Each driver has its own exceptions.
+        origins = query_rows(connection, _MYSQL_ORIGIN if "server_uuid" in values else _MARIADB_ORIGIN)
+    signs_of_replica = ("slaves_running", "rpl_semi_sync_replica_status", "rpl_semi_sync_slave_status")
+    return Reading(
+        identity=" ".join(values.get(name, "") for name in ("hostname", "port", "server_id", "server_uuid")),
+        is_writable=values["read_only"] == "OFF",
+        time_s=time_s,
+        uptime_s=int(values["uptime"]),
+        server_uuid=values.get("server_uuid", ""),
+        was_opened=origins[0][0] in ("DYNAMIC", "SQL") if origins else None,
+        replicates=any(values.get(name, "0") not in ("0", "OFF") for name in signs_of_replica),
+        is_galera=values.get("wsrep_ready") == "ON",
+    )
+
+
+def is_writable(connection: Any) -> bool:
+    return bool(query_rows(connection, _IF_WRITABLE))
+
+
+def query_rows(connection: Any, query: str) -> list[list[str]]:
+    """Return rows of text, whatever the type of the cursor, and whether or not the driver decodes values."""
+    with contextlib.closing(connection.cursor()) as cursor:
+        cursor.execute(query)
+        rows = cursor.fetchall() if cursor.description else ()
+    return [
+        [value.decode() if isinstance(value, bytes | bytearray) else str(value) for value in values]
+        for values in (row.values() if isinstance(row, Mapping) else row for row in rows)
+    ]

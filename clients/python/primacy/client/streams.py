@@ -1,0 +1,174 @@
+"""Keeps one stream open to each node, so that a node that is frozen, cut off or dead delays nothing."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import ipaddress
+import logging
+import os
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import grpc
+
+log = logging.getLogger("primacy.client")
+
+SILENCE_S: Final = 3.0
+"""Nodes send a message every second. An older one no longer counts as confirmed."""
+_FIRST_PAUSE_S: Final = 0.05
+_MAX_PAUSE_S: Final = 1.0
+_CHANNEL_OPTIONS: Final = (
+    # Channels share connections by default, so a new channel would reuse a dead one.
+    ("grpc.use_local_subchannel_pool", 1),
+    # `http_proxy` is meant for the internet. Only `grpc_proxy`, which gRPC prefers to it, is meant for the nodes.
+    ("grpc.enable_http_proxy", int(bool(os.environ.get("grpc_proxy")))),  # noqa: SIM112
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Tls:
+    """PEM files of the authority, and of the client's certificate and key. Each new connection reads them again."""
+
+    ca_file: str | Path
+    cert_file: str | Path
+    key_file: str | Path
+
+    def credentials(self) -> grpc.ChannelCredentials:
+        """Return the credentials for a channel, or raise `OSError`."""
+        return grpc.ssl_channel_credentials(*map(_read_pem, (self.ca_file, self.key_file, self.cert_file)))
+
+
+def _read_pem(file: str | Path) -> bytes:
+    # A file is empty while it is overwritten, and gRPC aborts the process on an empty key.
+    if content := Path(file).read_bytes():
+        return content
+    raise OSError(errno.ENODATA, "the file is empty", str(file))
+
+
+@dataclass(frozen=True, slots=True)
+class Nodes:
+    """How to reach the nodes. `PrimaryFollower` describes the fields, and the errors for invalid values."""
+
+    endpoints: Sequence[str]
+    tls: Tls | None
+    token: str = field(repr=False)
+    stream_deadline_s: float
+
+    def __post_init__(self) -> None:
+        if self.tls is not None:
+            self.tls.credentials()
+        elif self.token and not all(map(_is_loopback, self.endpoints)):
+            raise ValueError("a token is sent only over TLS or to loopback; pass `tls`")
+
+    def open_channel(self, node: str) -> grpc.Channel:
+        if self.tls is None:
+            return grpc.insecure_channel(node, _CHANNEL_OPTIONS)
+        return grpc.secure_channel(node, self.tls.credentials(), _CHANNEL_OPTIONS)
+
+
+class Streams:
+    """Calls one streaming method on every node, again and again, with one thread per node."""
+
+    def __init__(
+        self,
+        nodes: Nodes,
+        subject: str,
+        call: Callable[..., Any],
+        receive: Callable[[str, Any], str],
+        on_failure: Callable[[], object],
+    ) -> None:
+        """Prepare the streams; `start` opens them.
+
+        Args:
+            subject: What they report, for the log: `primary of shop`.
+            call: Starts a call; takes a channel, and the keyword arguments `timeout` and `metadata`.
+            receive: Takes a node and its response. Returns why the response is rejected, or "" if it is not.
+            on_failure: Called after each failed attempt.
+        """
+        self._nodes, self._subject = nodes, subject
+        self._call, self._receive, self._on_failure = call, receive, on_failure
+        self._metadata = (("authorization", f"Bearer {nodes.token}"),) if nodes.token else ()
+        self._lock = threading.Lock()
+        self._closed = threading.Event()
+        self._calls: dict[str, Any] = {}
+        self._problems = dict.fromkeys(nodes.endpoints, "no response yet")
+        self._failing: set[str] = set()
+        self._threads = [
+            threading.Thread(target=self._follow, args=(node,), name=f"primacy-{node}", daemon=True)
+            for node in self._problems
+        ]
+
+    @property
+    def has_failed_everywhere(self) -> bool:
+        return len(self._failing) == len(self._problems)
+
+    @property
+    def problems(self) -> str:
+        """The last error of each node."""
+        return "; ".join(f"{node}: {problem or 'silent'}" for node, problem in self._problems.items())
+
+    def start(self) -> None:
+        for thread in self._threads:
+            thread.start()
+
+    def close(self) -> None:
+        """End all streams and wait for the threads."""
+        with self._lock:
+            self._closed.set()
+            for call in self._calls.values():
+                call.cancel()
+        for thread in self._threads:
+            thread.join()
+
+    def _follow(self, node: str) -> None:
+        pause_s = _FIRST_PAUSE_S
+        while not self._closed.is_set():
+            try:
+                with self._nodes.open_channel(node) as channel:
+                    while self._watch(node, channel):
+                        pause_s = _FIRST_PAUSE_S
+            except OSError as error:
+                self._report(node, f"cannot read {error.filename}: {error.strerror}")
+            self._on_failure()
+            self._closed.wait(pause_s)
+            pause_s = min(2 * pause_s, _MAX_PAUSE_S)
+
+    def _watch(self, node: str, channel: grpc.Channel) -> bool:
+        """Read one stream to its end; return whether it had responses and lasted until its deadline."""
+        with self._lock:
+            if self._closed.is_set():
+                return False
+            call = self._call(channel, timeout=self._nodes.stream_deadline_s, metadata=self._metadata)
+            self._calls[node] = call
+        responded = False
+        with contextlib.suppress(grpc.RpcError):
+            for response in call:
+                responded = True
+                self._report(node, self._receive(node, response))
+        if responded and call.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+            return True
+        self._report(node, f"{call.code().name}: {call.details()}")
+        return False
+
+    def _report(self, node: str, problem: str) -> None:
+        """Record the problem of a node, "" = none. Attempts fail in many ways, so only the first is a warning."""
+        if not problem and node in self._failing:
+            self._failing.remove(node)
+            log.info("%s reports the %s again", node, self._subject)
+        elif problem and problem != self._problems[node] and not self._closed.is_set():
+            level = logging.DEBUG if node in self._failing else logging.WARNING
+            self._failing.add(node)
+            log.log(level, "no current %s from %s: %s", self._subject, node, problem)
+        self._problems[node] = problem
+
+
+def _is_loopback(node: str) -> bool:
+    host = node.rpartition(":")[0].strip("[]")
+    try:
+        return host == "localhost" or ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
