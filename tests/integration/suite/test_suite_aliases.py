@@ -77,6 +77,27 @@ async def test_seed_outranks_an_alias_that_moves(lab: Lab, tmp_path: Path, flavo
     await run_with_names(install_with_seeds, lab, tmp_path, flavor)
 
 
+async def lose_main_endpoint(servers: NamedServers) -> None:
+    former_address = servers.addresses["p"]
+    servers.set_name("shop-primary", former_address)
+    await servers.replicate_from("shop-primary")
+    async with Suite(
+        servers.fleet, servers.directory, seeds=(P, R1, R2), settings=SETTINGS, asynchronous=True
+    ) as suite:
+        before = await agreed(suite, P, p=ALIAS)
+        await servers.place(p="10.9.0.21")
+        servers.set_name("db-p", former_address)
+        await move_alias(servers, "p")
+        assert await agreed(suite, ALIAS, p=P) == before
+        await assert_nothing_happened(suite, servers)
+
+
+@pytest.mark.mariadb
+@pytest.mark.xfail(strict=True, reason="discovery switches to that endpoint, but the primary is not published again")
+async def test_primary_is_published_under_the_endpoint_that_works(lab: Lab, tmp_path: Path) -> None:
+    await run_with_names(lose_main_endpoint, lab, tmp_path, Flavor.MARIADB)
+
+
 async def upgrade_under_alias(servers: NamedServers, checkout: str) -> None:
     servers.set_name("shop-primary", servers.addresses["p"])
     await servers.replicate_from("shop-primary")
