@@ -26,7 +26,7 @@ _EQUIVALENT: Final = (
     "`not missing_gtids` is False",
     "`not (donor.executed_gtids - target.executed_gtids).or_empty()` is False",
 )
-"""Mutations that change no result: of shortcuts for speed, and of checks for the type checker."""
+"""Mutations that change no result: of shortcuts for speed."""
 
 
 def mutations(tree: ast.Module) -> Iterator[str]:
