@@ -6,7 +6,6 @@ Temporary obstacles, such as a new leader or another uncommitted change, are wai
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
@@ -23,8 +22,6 @@ from services.consensus.core.state.commands import RaiseGroupVersion
 from services.consensus.core.state.group import PeerInfo, newest_common_version
 from services.consensus.pending import MemberChangeRefused, NotLeading
 from services.shared.runtime.errors import NoLeader
-
-log = logging.getLogger(__name__)
 
 _TRANSIENT: Final = (ChangeBlocker.NOT_READY, ChangeBlocker.CHANGE_OPEN)
 _LOOK_AGAIN_S: Final = 0.05

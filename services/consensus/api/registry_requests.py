@@ -176,7 +176,6 @@ KINDS: Final[Mapping[str, Kind]] = {
 
 MAX_POOL: Final = 1_000
 _MAX_PATTERNS: Final = 100
-_MAX_NUMBER: Final = 2**63 - 1
 _MAX_TIME_MS: Final = 221_845_392_000_000
 """The year 9000: an end that is computed from it is still a valid timestamp. An invalid one would break every list."""
 _NAME: Final = re.compile(r"[a-z][a-z0-9_.-]*")

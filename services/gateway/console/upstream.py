@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from datetime import timedelta
@@ -29,8 +28,6 @@ from services.shared.group.follower import ConsensusFollower
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.grpc_client import end_if_cancelled, follow
 from services.shared.runtime.rpc.status import transport_message
-
-log = logging.getLogger(__name__)
 
 _SILENCE: Final = timedelta(seconds=5)
 """The streams send a message at least once a second."""

@@ -65,12 +65,6 @@ def started_after(reading: Instance, time: datetime) -> bool:
     return start is not None and start > time
 
 
-def started_after_start(later: Instance, earlier: Instance) -> bool:
-    """Return whether the process of one reading is known to be younger than that of another one."""
-    start = start_time(earlier)
-    return start is not None and started_after(later, start + _ROUNDING)
-
-
 def may_have_started_after(reading: Instance, time: datetime) -> bool:
     """Return whether any reading of this process may show it as younger than a time: each is rounded differently."""
     return started_after(reading, time - _ROUNDING)

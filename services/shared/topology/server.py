@@ -196,10 +196,6 @@ class GroupState:
         unreachable = sum(member.state is GroupMemberState.UNREACHABLE for member in self.members)
         return not unreachable or 2 * unreachable < len(self.members)
 
-    def both_may_write(self, other: GroupState | None) -> bool:
-        """Return whether both members may accept writes at the same time, as in the same multi-primary group."""
-        return self.single_primary is False and other is not None and other.name == self.name
-
 
 class WaitCause(enum.Enum):
     """Why the commits of a server wait; the value of each is explained in `topology.proto`."""

@@ -175,8 +175,8 @@ def make_step(
     return replace(step, undo=build_undo(step.operations, instance)) if reversible else step
 
 
-def number_steps(steps: Iterable[Step], first_number: int = 1) -> tuple[Step, ...]:
-    return tuple(replace(step, number=number) for number, step in enumerate(steps, start=first_number))
+def number_steps(steps: Iterable[Step]) -> tuple[Step, ...]:
+    return tuple(replace(step, number=number) for number, step in enumerate(steps, start=1))
 
 
 class RecoveryKind(enum.Enum):

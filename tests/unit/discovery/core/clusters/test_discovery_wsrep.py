@@ -84,9 +84,3 @@ def test_members_that_show_no_addresses_are_one_tree_and_have_one_primary() -> N
     assert find_primary(members, None) == members[0].key
     dead = replace(members[0], reading=Reading(last_check_valid=False))
     assert find_primary([dead, *members[1:]], None) == members[1].key
-
-
-def test_member_that_returns_may_write_beside_the_others() -> None:
-    assert state().both_may_write(state(local_index="2"))
-    assert not state().both_may_write(state(cluster_state_uuid="00000000-0000-0000-0000-000000000001"))
-    assert not state().both_may_write(None)
