@@ -17,13 +17,12 @@ from services.analysis.settings import AnalysisSettings
 from services.analysis.store import ChangelogStore
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.config.nodes import Service
-from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.rpc.audit_trail import to_consensus
 from services.shared.runtime.rpc.grpc_client import open_channel, open_wide_channel
-from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener
+from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.rpc.trust_source import TrustFollower
-from services.shared.runtime.service import Serve, ServiceFailed, run_alone
-from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable, load_or_rebuild
+from services.shared.runtime.service import Serve, run_alone
+from services.shared.runtime.sql_store import loaded_store
 from services.shared.runtime.telemetry.providers import Telemetry
 
 log = logging.getLogger(__name__)
@@ -55,14 +54,8 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past, s
             audit=to_consensus(settings.consensus_endpoint, settings),
         )
         api.add_servicers(server.grpc)
-        try:
-            port = server.listen(settings.listen)
-        except (UnsafeListener, RuntimeError, OSError) as error:
-            raise ServiceFailed(EXIT_CONFIG, f"cannot listen on {settings.listen}: {error}") from None
-        try:
-            await telemetry.listen()
-        except OSError as error:
-            raise ServiceFailed(EXIT_CONFIG, str(error)) from None
+        port = server.listen_or_fail(settings.listen)
+        await telemetry.listen()
         make_gauges(telemetry.meter, app)
         await server.start()
         log.info("analysis.serving", extra={"port": port, "discovery": settings.discovery_endpoint})
@@ -81,14 +74,8 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past, s
 
 @contextmanager
 def prepared(settings: AnalysisSettings) -> Iterator[Serve]:
-    try:
-        store, past = load_or_rebuild(settings, Service.ANALYSIS, ChangelogStore.open, ChangelogStore.load)
-    except StoreUnusable as error:
-        raise ServiceFailed(EXIT_STORE, str(error)) from None
-    try:
+    with loaded_store(settings, Service.ANALYSIS, ChangelogStore.open, ChangelogStore.load) as (store, past):
         yield partial(serve, settings, store, past)
-    finally:
-        store.close()
 
 
 def main(internal: Mapping[str, object] | None = None) -> int:

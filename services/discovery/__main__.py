@@ -27,10 +27,10 @@ from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.rpc.audit_trail import to_consensus
 from services.shared.runtime.rpc.grpc_client import open_channel
-from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener
+from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.rpc.trust_source import TrustFollower
 from services.shared.runtime.service import Serve, ServiceFailed, run_alone
-from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable, load_or_rebuild
+from services.shared.runtime.sql_store import loaded_store
 from services.shared.runtime.system import SYSTEM
 from services.shared.runtime.telemetry.providers import Telemetry
 from services.shared.topology.key import InstanceKey
@@ -98,7 +98,7 @@ async def serve(
                 audit=to_consensus(settings.consensus_endpoint, settings) if settings.consensus_endpoint else None,
             )
             api.add_servicers(server.grpc)
-            port = server.listen(settings.listen)
+            port = server.listen_or_fail(settings.listen)
             async with asyncio.TaskGroup() as tasks:
                 await server.start()
                 log.info("discovery.serving", extra={"port": port, "remembered": len(remembered.instances)})
@@ -108,8 +108,6 @@ async def serve(
                 await server.stop()
                 for task in running:
                     task.cancel()
-    except (UnsafeListener, RuntimeError, OSError) as error:
-        raise ServiceFailed(EXIT_CONFIG, f"cannot listen on {settings.listen}: {error}") from None
     finally:
         await queries.close()
         await writes.close()
@@ -127,14 +125,8 @@ def prepared(settings: DiscoverySettings) -> Iterator[Serve]:
         probing = settings.probe_connection()
     except (OSError, ValueError) as error:
         raise ServiceFailed(EXIT_CONFIG, str(error)) from None
-    try:
-        store, remembered = load_or_rebuild(settings, Service.DISCOVERY, SqlStore.open, SqlStore.load)
-    except StoreUnusable as error:
-        raise ServiceFailed(EXIT_STORE, str(error)) from None
-    try:
+    with loaded_store(settings, Service.DISCOVERY, SqlStore.open, SqlStore.load) as (store, remembered):
         yield partial(serve, settings, probing, store, remembered)
-    finally:
-        store.close()
 
 
 def main(internal: Mapping[str, object] | None = None) -> int:

@@ -54,7 +54,7 @@ from services.shared.runtime.config.settings import store_directory
 from services.shared.runtime.config.values import EXIT_CONFIG, config_path, read_secret
 from services.shared.runtime.rpc.audit_trail import to_consensus
 from services.shared.runtime.rpc.grpc_client import open_blocking_channel, open_channel
-from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener
+from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.rpc.trust_source import TrustFollower
 from services.shared.runtime.service import Serve, ServiceFailed, run_alone
 from services.shared.runtime.telemetry.providers import Telemetry
@@ -230,14 +230,8 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
         connection = reach(node_state, recovery.keys).connection
         exports = ExportServicer(node_state, recovery.app.node.agents, connection, settings.export_dir)
         export_pb2_grpc.add_ExportServiceServicer_to_server(exports, server.grpc)
-        try:
-            port = server.listen(settings.listen)
-        except (UnsafeListener, RuntimeError, OSError) as error:
-            raise ServiceFailed(EXIT_CONFIG, f"cannot listen on {settings.listen}: {error}") from None
-        try:
-            await telemetry.listen()
-        except OSError as error:
-            raise ServiceFailed(EXIT_CONFIG, str(error)) from None
+        port = server.listen_or_fail(settings.listen)
+        await telemetry.listen()
         checks = LeaseChecks(recovery.holder, lambda: open_blocking_channel(settings.consensus_endpoint, settings))
         await server.start()
         log.info("recovery.serving", extra={"port": port, "policy": settings.policy.value})

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import logging
 import sqlite3
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
@@ -20,6 +20,7 @@ from sqlalchemy.pool import StaticPool
 
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.service import ServiceFailed
 
 log = logging.getLogger(__name__)
 
@@ -50,7 +51,20 @@ def unusable(url: str, error: Exception) -> StoreUnusable:
     return (StoreDamaged if is_damaged else StoreUnusable)(f"store {shown(url)}: {reason_of(error)}")
 
 
-def load_or_rebuild(
+@contextmanager
+def loaded_store(
+    settings: ServiceSettings, service: Service, open_url: Callable[[str], StoreT], load: Callable[[StoreT], T]
+) -> Iterator[tuple[StoreT, T]]:
+    """Yield the open store of a service with its content, and then close it; or raise `ServiceFailed`."""
+    try:
+        store, content = _load_or_rebuild(settings, service, open_url, load)
+    except StoreUnusable as error:
+        raise ServiceFailed(EXIT_STORE, str(error)) from None
+    with closing(store):
+        yield store, content
+
+
+def _load_or_rebuild(
     settings: ServiceSettings, service: Service, open_url: Callable[[str], StoreT], load: Callable[[StoreT], T]
 ) -> tuple[StoreT, T]:
     """Return the open store of a service with its content. A damaged file is renamed to `*.damaged`, and begun again.

@@ -30,6 +30,14 @@ async def test_mistake_is_told_in_one_line(tmp_path: Path, settings: dict[str, s
     assert says in error
 
 
+async def test_taken_port_of_metrics_is_not_blamed_on_the_api(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        discovery = StandaloneService("discovery", tmp_path, METRICS_LISTEN=address)
+        assert await discovery.ended() == 78
+    assert discovery.errors[-1].startswith(f"discovery: cannot serve metrics on {address}")
+
+
 async def test_taken_port_is_told_in_one_line(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         discovery = StandaloneService("discovery", tmp_path, LISTEN=f"127.0.0.1:{taken.getsockname()[1]}")

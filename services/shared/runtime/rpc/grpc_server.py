@@ -13,7 +13,7 @@ from grpc_health.v1 import health_pb2_grpc
 from grpc_status import rpc_status
 
 from services.shared.runtime.config.settings import ServiceSettings
-from services.shared.runtime.config.values import is_loopback
+from services.shared.runtime.config.values import EXIT_CONFIG, is_loopback
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.process import await_free
 from services.shared.runtime.rpc import health_server
@@ -47,6 +47,7 @@ from services.shared.runtime.security.roles import (
     Role,
 )
 from services.shared.runtime.security.trust import CertificateRefused, TokenRefused, TrustOutdated
+from services.shared.runtime.service import ServiceFailed
 
 log = logging.getLogger(__name__)
 
@@ -278,6 +279,13 @@ class GrpcServer:
         if not self._settings.tls_enabled and is_loopback(host_port):
             self._identification.on_loopback(host_port.rpartition(":")[0].strip("[]"), port)
         return port
+
+    def listen_or_fail(self, host_port: str) -> int:
+        """Bind the listener of a service as `listen` does, or raise `ServiceFailed`."""
+        try:
+            return self.listen(host_port)
+        except (UnsafeListener, RuntimeError, OSError) as error:
+            raise ServiceFailed(EXIT_CONFIG, f"cannot listen on {host_port}: {error}") from None
 
     async def start(self) -> None:
         """Start to serve; health stays NOT_SERVING until `set_serving` is called."""

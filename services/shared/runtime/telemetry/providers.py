@@ -12,6 +12,8 @@ import grpc
 from opentelemetry.metrics import Meter, NoOpMeter, Observation
 
 from services.shared.runtime.config.settings import EXPORTERS, ServiceSettings, load_exporter
+from services.shared.runtime.config.values import EXIT_CONFIG
+from services.shared.runtime.service import ServiceFailed
 
 if TYPE_CHECKING:
     from services.shared.runtime.telemetry.metrics import Metrics
@@ -70,13 +72,13 @@ class Telemetry:
         return [] if self.tracing is None else [self.tracing.interceptor()]
 
     async def listen(self) -> None:
-        """Serve the metrics, if an address is set; raise `OSError` with its name if it is in use or not local."""
+        """Serve the metrics, if an address is set; raise `ServiceFailed` if it is in use or not local."""
         address = self._settings.metrics_listen
         try:
             if address and self._metrics is not None:
                 await self._metrics.listen(address)
         except OSError as error:
-            raise OSError(f"cannot serve metrics on {address}: {error.strerror or error}") from None
+            raise ServiceFailed(EXIT_CONFIG, f"cannot serve metrics on {address}: {error.strerror or error}") from None
 
     async def run(self) -> None:
         """Send the metrics periodically until cancelled; return at once if there is no receiver."""
