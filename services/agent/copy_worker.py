@@ -32,8 +32,8 @@ from services.agent.errors import Refused
 from services.agent.process import Process
 from services.agent.read_only import ReadOnlyVariable
 from services.agent.settings import ServerSettings
-from services.agent.sockets import listen_at
 from services.agent.users import become
+from services.shared.runtime.process import listen_at
 
 _POLL_S: Final = 0.5
 """How long a poll waits for the end of the running task."""

@@ -23,8 +23,8 @@ from typing import Final
 
 from services.agent.binary_log import LogFile, Tail, with_checksum
 from services.agent.errors import Refused
-from services.agent.sockets import listen_at
 from services.shared.mysql.binlog import HEADER, MAGIC, Kind
+from services.shared.runtime.process import listen_at
 
 log = logging.getLogger(__name__)
 

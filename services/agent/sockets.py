@@ -64,9 +64,3 @@ def check_reset() -> None:
     """Raise the `OSError` that `reset` would raise."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         reset(sockets_at(listener.getsockname()[1], LISTENING))
-
-
-def listen_at(port: int) -> socket.socket:
-    """Return a listener on all addresses of this host, or raise `OSError`; port 0 = any."""
-    both = socket.has_dualstack_ipv6()
-    return socket.create_server(("", port), family=socket.AF_INET6 if both else socket.AF_INET, dualstack_ipv6=both)

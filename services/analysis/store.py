@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
 
@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
 
 from services.analysis.core.changelog import MAX_CHANGES, RETENTION, FindingChange, Found, NotWritten, Past, Unwritten
-from services.shared.runtime.clock import from_wall, to_wall
+from services.shared.runtime.clock import from_wall_us, to_wall_us
 from services.shared.runtime.sql_store import open_store, reason_of, unusable
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
@@ -40,8 +40,6 @@ LAST: Final = sa.Table(
 VERSION_TABLE: Final = "analysis_version"
 SCHEMA_VERSION: Final = "0001"
 """Newest revision in `migrations/versions`."""
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_MICROSECOND: Final = timedelta(microseconds=1)
 
 
 class ChangelogStore:
@@ -77,7 +75,7 @@ class ChangelogStore:
                     numbers = [change.number for change in news.changes]
                     connection.execute(sa.delete(CHANGES).where(CHANGES.c.number.in_(numbers)))
                     connection.execute(sa.insert(CHANGES), [_change_row(change) for change in news.changes])
-                    oldest = _microseconds(to_wall(now) - RETENTION - _EPOCH)
+                    oldest = to_wall_us(now - RETENTION)
                     connection.execute(sa.delete(CHANGES).where(CHANGES.c.change_time_us < oldest))
                 for key in news.last:
                     connection.execute(sa.delete(LAST).where(LAST.c.host == key.host, LAST.c.port == key.port))
@@ -98,14 +96,15 @@ def _changes(rows: Any) -> Iterator[FindingChange]:
         if before is not None and after is not None:
             key = InstanceKey(row.host, row.port)
             lasted = timedelta(microseconds=row.lasted_us)
-            yield FindingChange(row.number, key, row.cluster_id, before, after, _time(row.change_time_us), lasted)
+            change_time = from_wall_us(row.change_time_us)
+            yield FindingChange(row.number, key, row.cluster_id, before, after, change_time, lasted)
 
 
 def _last_findings(rows: Any) -> Iterator[tuple[InstanceKey, Found]]:
     for row in rows:
         kind = _kind(row.kind)
         if kind is not None:
-            yield InstanceKey(row.host, row.port), Found(kind, _time(row.since_us))
+            yield InstanceKey(row.host, row.port), Found(kind, from_wall_us(row.since_us))
 
 
 def _change_row(change: FindingChange) -> dict[str, object]:
@@ -116,23 +115,15 @@ def _change_row(change: FindingChange) -> dict[str, object]:
         "cluster_id": change.cluster_id,
         "kind_before": change.before.name,
         "kind_after": change.after.name,
-        "change_time_us": _microseconds(to_wall(change.time) - _EPOCH),
-        "lasted_us": _microseconds(change.lasted),
+        "change_time_us": to_wall_us(change.time),
+        "lasted_us": change.lasted // timedelta(microseconds=1),
     }
 
 
 def _last_finding_row(key: InstanceKey, last: Found) -> dict[str, object]:
-    since_us = _microseconds(to_wall(last.since) - _EPOCH)
+    since_us = to_wall_us(last.since)
     return {"host": key.host, "port": key.port, "kind": last.kind.name, "since_us": since_us}
 
 
 def _kind(name: str) -> FindingKind | None:
     return FindingKind.__members__.get(name)
-
-
-def _time(microseconds: int) -> datetime:
-    return from_wall(_EPOCH + timedelta(microseconds=microseconds))
-
-
-def _microseconds(span: timedelta) -> int:
-    return span // _MICROSECOND

@@ -33,7 +33,7 @@ from services.consensus.lease_holders import LeaseHolders
 from services.consensus.store_health import StoreStatistics
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.telemetry.metrics import Metrics
-from services.shared.runtime.telemetry.providers import COUNTS, SECONDS, conventional
+from services.shared.runtime.telemetry.providers import COUNTS, SECONDS, add_gauge, conventional
 
 PREFIX: Final = "primacy_consensus_"
 SECOND: Final = 1e9
@@ -267,10 +267,7 @@ class MemberGauges:
         )
 
     def _add(self, name: str, description: str, read: Callable[[], float]) -> None:
-        def observe(_: CallbackOptions) -> Values:
-            yield Observation(read())
-
-        self._meter.create_observable_gauge(**conventional(PREFIX + name), callbacks=[observe], description=description)
+        add_gauge(self._meter, PREFIX + name, description, lambda: [Observation(read())])
 
     def _count(self, name: str, description: str, label: str, counts: Mapping[str, int] | Mapping[int, int]) -> None:
         def observe(_: CallbackOptions) -> Values:
@@ -282,14 +279,14 @@ class MemberGauges:
         )
 
     def _per_peer(self, name: str, description: str, read: Callable[[PeerProgress], float | None]) -> None:
-        def observe(_: CallbackOptions) -> Values:
+        def observe() -> Values:
             status = self._app.loop.status()
             for peer in status.peers:
                 value = read(peer)
                 if value is not None:
                     yield Observation(value, {"peer": name_of(status.configuration, peer.member_id)})
 
-        self._meter.create_observable_gauge(**conventional(PREFIX + name), callbacks=[observe], description=description)
+        add_gauge(self._meter, PREFIX + name, description, observe)
 
     def _uncommitted(self) -> int:
         status = self._app.loop.status()

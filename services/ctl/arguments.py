@@ -22,6 +22,7 @@ RequestIdOption = Annotated[
     str, typer.Option(metavar="UUID", help="Id of the request. Repeat the id to retry without doing anything twice.")
 ]
 
+ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
 OnlyClusterArgument = Annotated[
     str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, alias or any member; default: all.")
 ]

@@ -15,6 +15,7 @@ from services.ctl.client import DISCOVERY, CallFailed, Suite
 from services.ctl.failure import CtlError, Exit
 from services.shared.runtime.config.nodes import LAST_OFFSET, NodeAddress, Service, join_host_port
 from services.shared.runtime.own_address import RESOLVER
+from services.shared.runtime.process import listen_at
 from services.shared.topology.key import InstanceKey
 
 _CONNECT_S: Final = 5.0
@@ -48,7 +49,7 @@ async def require_reachable_from(suite: Suite, inviter: NodeAddress, node: NodeA
 
     async def problem_of(port: int) -> str:
         call = DISCOVERY.call(lambda stub: stub.Resolve, ResolveRequest(instance=endpoint_at(port), connect=True))
-        with contextlib.suppress(CallFailed, OSError), _listener(port):  # Either error leaves the port unchecked.
+        with contextlib.suppress(CallFailed, OSError), listen_at(port):  # Either error leaves the port unchecked.
             response = await suite.at(inviter.endpoint(Service.DISCOVERY), call)
             return os.strerror(response.error_number) if response.error_number else response.error
         return ""
@@ -63,11 +64,6 @@ async def require_reachable_from(suite: Suite, inviter: NodeAddress, node: NodeA
                 f"added. Open {_ports_text(node)} here, or give another --address; then repeat the command",
                 Exit.UNAVAILABLE,
             )
-
-
-def _listener(port: int) -> socket.socket:
-    both = socket.has_dualstack_ipv6()
-    return socket.create_server(("", port), family=socket.AF_INET6 if both else socket.AF_INET, dualstack_ipv6=both)
 
 
 def _ports(node: NodeAddress) -> range:

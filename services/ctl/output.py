@@ -15,6 +15,8 @@ from typing import Any, Final, Protocol, Self, TypeVar
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
+from services.shared.wording import escape_controls
+
 
 class OutputFormat(enum.StrEnum):
     """Output format."""
@@ -37,11 +39,7 @@ def as_json(message: Message) -> dict[str, Any]:
 
 def json_line(value: Message | Mapping[str, Any]) -> str:
     """Return a JSON object on one line; mappings and lists may contain messages and dataclasses."""
-    line = json.dumps(_plain(value), ensure_ascii=False)
-    if line.isprintable():
-        return line
-    # Escape control and bidirectional characters, which may come from servers and would affect a terminal.
-    return "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in line)
+    return escape_controls(json.dumps(_plain(value), ensure_ascii=False))
 
 
 def _plain(value: Any) -> Any:

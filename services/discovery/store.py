@@ -12,7 +12,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -24,7 +24,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from services.discovery.convert import event_from_proto, event_to_proto, instance_from_state, instance_to_state
 from services.discovery.core.model import StoredTopology
 from services.discovery.core.topology.history import HistoryEvent, HistoryQuery
-from services.shared.runtime.clock import from_wall, to_wall, utc_now, wall_clock_step
+from services.shared.runtime.clock import from_wall_us, to_wall_us, utc_now, wall_clock_step
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.timestamps import shifted
 from services.shared.runtime.sql_store import open_store, reason_of, unusable
@@ -48,7 +48,6 @@ HISTORY: Final = sa.Table(
     sa.Index("discovery_history_instance", "host", "port", "event_us"),
     sa.Index("discovery_history_time", "event_us"),
 )
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def append(connection: sa.Connection, events: Sequence[HistoryEvent]) -> None:
@@ -59,7 +58,7 @@ def append(connection: sa.Connection, events: Sequence[HistoryEvent]) -> None:
 
 def prune(connection: sa.Connection, oldest_time: datetime) -> None:
     """Delete events before a time, except the newest one of each instance, which has its state at that time."""
-    old = HISTORY.c.event_us < _us(oldest_time)
+    old = HISTORY.c.event_us < to_wall_us(oldest_time)
     newest = sa.select(sa.func.max(HISTORY.c.number)).where(old).group_by(HISTORY.c.host, HISTORY.c.port)
     # MySQL cannot select from the table that a statement deletes from, unless a derived table is materialised first.
     kept = set(connection.execute(newest).scalars())
@@ -77,9 +76,9 @@ def events(connection: sa.Connection, query: HistoryQuery) -> list[tuple[int, Hi
     if query.cluster_id:
         statement = statement.where(HISTORY.c.cluster_id == query.cluster_id)
     if query.begin_time is not None:
-        statement = statement.where(HISTORY.c.event_us >= _us(query.begin_time))
+        statement = statement.where(HISTORY.c.event_us >= to_wall_us(query.begin_time))
     if query.end_time is not None:
-        statement = statement.where(HISTORY.c.event_us < _us(query.end_time))
+        statement = statement.where(HISTORY.c.event_us < to_wall_us(query.end_time))
     if query.before_number is not None:
         statement = statement.where(HISTORY.c.number < query.before_number)
     rows = connection.execute(statement.order_by(HISTORY.c.number.desc()).limit(query.limit)).all()
@@ -93,25 +92,25 @@ def states_at(connection: sa.Connection, time: datetime) -> tuple[list[Instance]
     """Return the state of each instance at a time, and the time of the latest of these events; None = there is none."""
     newest = (
         sa.select(sa.func.max(HISTORY.c.number))
-        .where(HISTORY.c.event_us <= _us(time))
+        .where(HISTORY.c.event_us <= to_wall_us(time))
         .group_by(HISTORY.c.host, HISTORY.c.port)
     )
     rows = connection.execute(
         sa.select(HISTORY.c.event_us, HISTORY.c.state).where(HISTORY.c.number.in_(newest))
     ).all()  # fmt: skip
     states = [instance_from_state(row.state) for row in rows if row.state is not None]
-    return states, max((_time(row.event_us) for row in rows), default=None)
+    return states, max((from_wall_us(row.event_us) for row in rows), default=None)
 
 
 def oldest_time(connection: sa.Connection) -> datetime | None:
     """Return the time of the oldest stored event; None = there is none."""
     oldest = connection.execute(sa.select(sa.func.min(HISTORY.c.event_us))).scalar()
-    return None if oldest is None else _time(oldest)
+    return None if oldest is None else from_wall_us(oldest)
 
 
 def _event_row(event: HistoryEvent) -> dict[str, Any]:
     return {
-        "event_us": _us(event.event_time),
+        "event_us": to_wall_us(event.event_time),
         "host": event.key.host,
         "port": event.key.port,
         "kind": event.kind.value,
@@ -119,14 +118,6 @@ def _event_row(event: HistoryEvent) -> dict[str, Any]:
         "event": shifted(event_to_proto(event), wall_clock_step()).SerializeToString(),
         "state": None if event.state is None else instance_to_state(event.state),
     }
-
-
-def _us(time: datetime) -> int:
-    return (to_wall(time) - _EPOCH) // timedelta(microseconds=1)
-
-
-def _time(stored_us: int) -> datetime:
-    return from_wall(_EPOCH + timedelta(microseconds=stored_us))
 
 
 log = logging.getLogger(__name__)

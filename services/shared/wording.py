@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Sequence
 from typing import Final
@@ -23,3 +24,10 @@ def first_few(items: Sequence[object], max_count: int) -> str:
 def without_url_secrets(text: str) -> str:
     """Return a text with each URL cut to its scheme and host: chat services keep their secret in the path."""
     return _URL_AFTER_SCHEME.sub(r"://\1", text)
+
+
+def escape_controls(line: str) -> str:
+    """Escape control and bidirectional characters as JSON does: they may come from servers, and affect a terminal."""
+    if line.isprintable():
+        return line
+    return "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in line)

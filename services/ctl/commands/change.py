@@ -22,6 +22,7 @@ from primacy.recovery.v1 import topology_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.arguments import (
+    ClusterArgument,
     ExpectEpochOption,
     FullPlanOption,
     OnlyClusterArgument,
@@ -34,7 +35,6 @@ from services.ctl.arguments import (
     parse_span,
 )
 from services.ctl.client import DISCOVERY, RECOVERY, TOPOLOGY, Call, expected_epoch
-from services.ctl.commands.cluster import ClusterArgument
 from services.ctl.commands.export import export
 from services.ctl.commands.findings import list_findings
 from services.ctl.commands.recoveries import Progress, follow

@@ -12,6 +12,7 @@ from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.arguments import (
+    ClusterArgument,
     ExpectEpochOption,
     PlanOption,
     ReasonOption,
@@ -31,7 +32,6 @@ _RECOVERY_OPEN: Final = "RECOVERY_OPEN"
 _AGAIN_S: Final = 1.0
 
 RecordSession = CommandSession[pb.Declaration]
-ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
 AcceptLossOption = Annotated[
     bool, typer.Option("--accept-loss", help="Give up transactions that the new primary lacks; --plan lists them.")
 ]

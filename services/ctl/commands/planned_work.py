@@ -15,6 +15,7 @@ import typer
 from primacy.recovery.v1 import planned_work_pb2 as pb
 
 from services.ctl.arguments import (
+    ClusterArgument,
     ForceOption,
     PlanOption,
     ReasonOption,
@@ -40,7 +41,6 @@ _MAX_CALL_S: Final = 10
 _REPEAT: Final = "the progress is recorded: repeat the command to continue"
 
 WorkSession = CommandSession[pb.Progress]
-ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
 ServerArgument = Annotated[str, typer.Argument(metavar="[HOST:PORT]", help="One server; or use --host or --site.")]
 HostOption = Annotated[str, typer.Option("--host", metavar="HOST", help="All servers of this host.")]
 SiteOption = Annotated[str, typer.Option("--site", metavar="SITE", help="The servers of this site.")]

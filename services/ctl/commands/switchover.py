@@ -12,6 +12,7 @@ from primacy.recovery.v1 import recovery_pb2_grpc
 
 from services.ctl.arguments import (
     CatchUpOption,
+    ClusterArgument,
     ExpectEpochOption,
     ForceOption,
     FullPlanOption,
@@ -39,7 +40,6 @@ from services.ctl.views.plan import plan_lines, run_plan_line, warning_lines
 
 _RequestT = TypeVar("_RequestT", bound=pb.StartSwitchoverRequest | pb.StartFailoverRequest)
 
-ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
 ExpectSuccessorOption = Annotated[
     str,
     typer.Option(

@@ -90,6 +90,16 @@ def from_wall(time: datetime) -> datetime:
     return time - wall_clock_step() if time.year in REAL_YEARS else time
 
 
+def to_wall_us(time: datetime) -> int:
+    """Return a time on the steady clock as stores have it: wall-clock time in Unix microseconds."""
+    return (to_wall(time) - _EPOCH) // timedelta(microseconds=1)
+
+
+def from_wall_us(unix_us: int) -> datetime:
+    """Return the time on the steady clock for a result of `to_wall_us`."""
+    return from_wall(_EPOCH + timedelta(microseconds=unix_us))
+
+
 def boot_id() -> str:
     """Return the id of this boot of the host: values of `boottime_ns` are comparable only within one boot."""
     return SYSTEM.get().boot_id()

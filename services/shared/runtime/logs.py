@@ -19,7 +19,7 @@ from threading import Barrier
 from types import MappingProxyType
 from typing import Any, Final, Self, TextIO
 
-from services.shared.wording import without_url_secrets
+from services.shared.wording import escape_controls, without_url_secrets
 
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _common: Final[ContextVar[Mapping[str, str]]] = ContextVar("common_log_fields", default=MappingProxyType({}))
@@ -54,13 +54,6 @@ def _fields(record: logging.LogRecord) -> dict[str, object]:
     return {**_common.get(), **{name: value for name, value in vars(record).items() if name not in _STANDARD}}
 
 
-def _escaped(line: str) -> str:
-    """Return a line without control and bidirectional characters, which may come from servers and affect a terminal."""
-    if line.isprintable():
-        return line
-    return "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in line)
-
-
 class JsonFormatter(logging.Formatter):
     """Formats a record as one JSON object: time, level, service, node, event, then the fields given as `extra`."""
 
@@ -82,7 +75,7 @@ class JsonFormatter(logging.Formatter):
         line.update(_fields(record))
         if record.exc_info:
             line["traceback"] = self.formatException(record.exc_info)
-        return _escaped(json.dumps(line, default=str, ensure_ascii=False))
+        return escape_controls(json.dumps(line, default=str, ensure_ascii=False))
 
 
 class TextFormatter(logging.Formatter):
@@ -92,9 +85,9 @@ class TextFormatter(logging.Formatter):
         """Return the line, without a newline; a traceback follows on further lines."""
         time = datetime.fromtimestamp(record.created).astimezone().strftime("%H:%M:%S.%f")[:-3]
         fields = (f"{name}={value}" for name, value in _fields(record).items())
-        line = _escaped(" ".join((time, f"{record.levelname:<7}", record.getMessage(), *fields)))
+        line = escape_controls(" ".join((time, f"{record.levelname:<7}", record.getMessage(), *fields)))
         traceback = self.formatException(record.exc_info).splitlines() if record.exc_info else ()
-        return "\n".join((line, *map(_escaped, traceback)))
+        return "\n".join((line, *map(escape_controls, traceback)))
 
 
 class SecretFreeHandler(logging.StreamHandler[TextIO]):
