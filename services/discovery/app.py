@@ -82,7 +82,6 @@ class DiscoveryApp:
         Instances that are missing in the store are saved like newly discovered ones.
         """
         classifiers = classifiers or Classifiers()
-        self._settings = settings
         self._clock = clock
         self._store = store
         self._ready = asyncio.Event()

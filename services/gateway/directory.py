@@ -143,10 +143,6 @@ class DirectoryFollower:
             return f"this node has had no contact with a leader for {self._staleness_s:.0f} s"
         return ""
 
-    @property
-    def is_known(self) -> bool:
-        return self._known
-
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._consensus.follow_primaries(self._take_primaries, _log_loss))

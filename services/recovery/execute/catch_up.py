@@ -222,7 +222,7 @@ def _why_behind(work: AnyWork, source: Session, replica: Session, timeout: timed
         position = source.read_server(Instance(source.key)).executed_gtid_set
         state = replica.read_server(Instance(replica.key))
         if state.uses_file_position(source.key):
-            keeps_up = _reaches(work, replica, source, short)
+            keeps_up = _reaches(replica, source, short)
         else:
             keeps_up = _soon_has(replica, state, position, short)
         if keeps_up:
@@ -239,7 +239,7 @@ def _soon_has(replica: Session, state: Instance, position: str, within: timedelt
     return has_reached_gtids(state, position) or replica.wait_for_gtids(position, within)
 
 
-def _reaches(work: AnyWork, replica: Session, source: Session, within: timedelta) -> bool:
+def _reaches(replica: Session, source: Session, within: timedelta) -> bool:
     """Return whether a replica soon has all changes that its source has now."""
     place = source.end_of_log()
     if place is None:

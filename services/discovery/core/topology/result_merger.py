@@ -101,7 +101,7 @@ class ResultMerger:
         is_switch_due = self._endpoints.is_switch_due(main_key, result.finish_time)
         if is_switch_due or self._endpoints.should_become_main(key, main_key, replicas, recorded_endpoint, self._seeds):
             return self._switch_to_probed_endpoint(main_key, result, outcome)
-        return self._apply_at_additional_endpoint(main_key, result, outcome)
+        return self._apply_at_additional_endpoint(main_key, result)
 
     def is_abandoned(self, key: InstanceKey, error_number: int) -> bool:
         """Return whether an instance counts as dead even if another of its endpoints responds.
@@ -176,7 +176,7 @@ class ResultMerger:
         changes.add(self._forget_unread_sources((*aliases, *upstream_keys), now))
         return changes.build_delta()
 
-    def _apply_at_additional_endpoint(self, main_key: InstanceKey, result: ProbeResult, probed: Instance) -> Delta:
+    def _apply_at_additional_endpoint(self, main_key: InstanceKey, result: ProbeResult) -> Delta:
         """Record the probed endpoint as an additional endpoint of the server `main_key`."""
         changes, now = DeltaMerger(), result.finish_time
         old_main_key = self._endpoints.known_as(result.key)

@@ -190,9 +190,7 @@ def plan_moves(
 
 def _move_step(situation: Situation, replica: Instance, source: InstanceKey, successor: InstanceKey) -> Step:
     target, kept_stopped = instance_of(situation.snapshot, source), situation.get_threads_to_keep_stopped(replica)
-    needs_match = any(
-        can_match_commit_times(situation.cluster, replica, channel, target) for channel in replica.channels
-    )
+    needs_match = any(can_match_commit_times(replica, channel, target) for channel in replica.channels)
     return repoint_step(replica, situation.failed, source, successor, kept_stopped, needs_match=needs_match)
 
 

@@ -102,7 +102,7 @@ def plan_move_by_position(
     )
 
 
-def can_match_commit_times(cluster: Cluster, replica: Instance, channel: ReplicationChannel, target: Instance) -> bool:
+def can_match_commit_times(replica: Instance, channel: ReplicationChannel, target: Instance) -> bool:
     """Return whether a channel uses file and offset, and may get its position at another source by commit times."""
     return not channel.gtid_positioning and not why_cannot_match(replica, target)
 
@@ -214,7 +214,7 @@ def why_orphan_cannot_move(situation: Situation, orphan: Instance, target: Insta
     assert channel is not None
     try:
         check_new_source(situation.cluster, orphan, target)
-        if can_match_commit_times(situation.cluster, orphan, channel, target):
+        if can_match_commit_times(orphan, channel, target):
             check_relay_log(situation.snapshot, orphan, channel)
         else:
             _check_positioning(orphan, target, channel)

@@ -351,7 +351,7 @@ class LoginChecks:
                 refusal = ""
                 if uses_clone_plugin(session.dialect, policy):
                     refusal = session.why_cannot_receive() or session.why_cannot_donate()
-                    refusal = refusal or (_why_tables_not_cloned(session, server) if server.leads else "")
+                    refusal = refusal or (_why_tables_not_cloned(session) if server.leads else "")
                     if wrong := self._wrong_password(session, server, credentials.cloning):
                         refusal = wrong.evidence
                 missing = missing_privileges(grants, [Task.MOVE_EVENTS], session.dialect)
@@ -387,7 +387,7 @@ def _lacks_semi_sync(session: MysqlSession, server: Instance) -> bool:
     return state.source_enabled is None or state.replica_enabled is None
 
 
-def _why_tables_not_cloned(session: MysqlSession, server: Instance) -> str:
+def _why_tables_not_cloned(session: MysqlSession) -> str:
     """Return `why_not_cloned`; empty if the server has too many tables to list them within the time of a login."""
     try:
         session.query("SET SESSION max_execution_time = 1000")

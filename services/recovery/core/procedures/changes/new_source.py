@@ -230,7 +230,7 @@ def _move_steps(
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} already replicates from {target.key}")
     check_new_source(context.cluster, replica, target)
     by_position = is_only_move and not channel.gtid_positioning
-    can_use_commit_times = can_match_commit_times(context.cluster, replica, channel, target)
+    can_use_commit_times = can_match_commit_times(replica, channel, target)
     if not (by_position or can_use_commit_times):
         check_move_by_gtid(context.snapshot, replica, target, channel)
     check_relay_log(context.snapshot, replica, channel)
