@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ctypes
 import os
-import pwd
 import select
 import signal
 from collections.abc import Collection, Iterator
@@ -19,6 +18,7 @@ from typing import Final
 import msgspec
 
 from services.shared.runtime.clock import boot_id, boottime_ns
+from services.shared.runtime.process import user_name
 
 _STATE, _FLAGS, _START, _PENDING = 0, 6, 19, 28
 """Fields of `stat` after the name; see proc_pid_stat(5)."""
@@ -157,18 +157,11 @@ def own_age_s() -> float:
     return boottime_ns() / 1e9 - int(_stat(os.getpid(), os.getpid())[_START]) / os.sysconf("SC_CLK_TCK")
 
 
-def _user_name(uid: int) -> str:
-    try:
-        return pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return str(uid)
-
-
 def _identity(pid: int) -> Identity:
     # A process chooses its own name, but the kernel escapes a line break in it.
     uid = int(Path(f"/proc/{pid}/status").read_bytes().partition(b"\nUid:")[2].split()[0])
     program = str(Path(f"/proc/{pid}/exe").readlink()).removesuffix(" (deleted)")  # As after an upgrade.
-    return Identity(_user_name(uid), program, str(Path(f"/proc/{pid}/cwd").readlink()))
+    return Identity(user_name(uid), program, str(Path(f"/proc/{pid}/cwd").readlink()))
 
 
 def _open_files(pid: int) -> Iterator[str]:

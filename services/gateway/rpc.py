@@ -28,13 +28,13 @@ from connectrpc.request import RequestContext
 from connectrpc.server import ConnectASGIApplication, Endpoint
 from google.protobuf import descriptor_pool, json_format, message_factory
 from google.protobuf.message import DecodeError, Message
-from grpc_status import rpc_status
 from opentelemetry.trace import NoOpTracer, SpanKind, Tracer
 from protobuf import Message as WireMessage
 from protobuf.wkt import Any as WireAny
 from protobuf.wkt import Struct
 
 from services.gateway.http import JSON, MAX_BODY, Receive, Scope, Send, read_body, while_connected
+from services.shared.runtime.rpc.status import details_of
 from services.shared.runtime.security.callers import PRESENTED_CALLER, CallerCredentials
 from services.shared.runtime.security.roles import REQUIRED, Role, is_public
 from services.shared.runtime.system import in_thread
@@ -200,11 +200,7 @@ def connect_error(error: Exception) -> ConnectError:
         log.error("request.failed", exc_info=error)
         return ConnectError(Code.INTERNAL, "internal error; the log of the gateway shows it")
     code = Code(error.code().name.lower().replace("cancelled", "canceled"))
-    try:
-        status = rpc_status.from_call(error)  # type: ignore[arg-type]  # AioRpcError has the required methods.
-    except ValueError:
-        status = None
-    details = () if status is None else tuple(_Detail(detail.type_url, detail.value) for detail in status.details)
+    details = tuple(_Detail(detail.type_url, detail.value) for detail in details_of(error))
     return ConnectError(code, error.details() or "", details)
 
 

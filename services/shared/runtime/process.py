@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import gc
+import pwd
 import resource
 import socket
 import sys
@@ -66,3 +67,11 @@ def listen_at(port: int) -> socket.socket:
     """Return a listener on all addresses of this host, or raise `OSError`; port 0 = any."""
     both = socket.has_dualstack_ipv6()
     return socket.create_server(("", port), family=socket.AF_INET6 if both else socket.AF_INET, dualstack_ipv6=both)
+
+
+def user_name(uid: int) -> str:
+    """Return the name of a user, or its number if it has none. It may ask a directory service."""
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)

@@ -61,7 +61,7 @@ class InstanceKey(NamedTuple):
     @property
     def is_loopback(self) -> bool:
         """Whether it names a server on the host that uses it."""
-        return _is_loopback(self.host)
+        return is_loopback_host(self.host)
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
@@ -96,7 +96,8 @@ def is_address(host: str) -> bool:
 
 
 @lru_cache(maxsize=65536)
-def _is_loopback(host: str) -> bool:
+def is_loopback_host(host: str) -> bool:
+    """Return whether a host is `localhost` or a loopback address; no name is resolved."""
     try:
         return host == "localhost" or ip_address(host).is_loopback
     except ValueError:

@@ -20,7 +20,7 @@ from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.suite import free_base_port
 from services.shared.runtime.config.nodes import Service
-from services.shared.runtime.security.identification import user_name
+from services.shared.runtime.process import user_name
 from tests.support.http import fetch
 from tests.support.other_user import NOBODY, needs_root, relay_of
 

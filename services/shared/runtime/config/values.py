@@ -5,13 +5,14 @@ The settings themselves are in `settings`, which takes longer to import than a w
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import re
 from collections.abc import Mapping
 from datetime import timedelta
 from pathlib import Path
 from typing import Final
+
+from services.shared.topology.key import is_loopback_host
 
 JOINED_FILE: Final = "tls/joined.binpb"
 """In the data directory of a node that has joined: the `TrustState` of that moment. It applies until the node's log has
@@ -79,13 +80,7 @@ def parse_host_port(value: object) -> str:
 
 def is_loopback(host_port: str) -> bool:
     """Return whether a listener at `host_port` is reachable only from this host."""
-    host = host_port.rpartition(":")[0].strip("[]")
-    if host == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
+    return is_loopback_host(host_port.rpartition(":")[0].strip("[]"))
 
 
 def read_secret(path: Path) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -147,14 +147,19 @@ class RemoteError:
     metadata: Mapping[str, str]
 
 
-def parse_error(error: grpc.aio.AioRpcError) -> RemoteError:
-    """Return the error of a failed call, with the content of its `ErrorInfo` if it has one."""
-    info = error_details_pb2.ErrorInfo()
+def details_of(error: grpc.aio.AioRpcError) -> Sequence[any_pb2.Any]:
+    """Return the details in the status of a failed call; none if they contradict its code or message."""
     try:
         status = rpc_status.from_call(error)  # type: ignore[arg-type]  # AioRpcError has the required methods.
     except ValueError:
-        status = None
-    for detail in status.details if status is not None else ():
+        return ()
+    return () if status is None else tuple(status.details)
+
+
+def parse_error(error: grpc.aio.AioRpcError) -> RemoteError:
+    """Return the error of a failed call, with the content of its `ErrorInfo` if it has one."""
+    info = error_details_pb2.ErrorInfo()
+    for detail in details_of(error):
         if detail.Unpack(info):
             break
     return RemoteError(error.code(), info.reason, error.details() or "", dict(info.metadata))

@@ -24,6 +24,8 @@ from urllib.parse import unquote
 
 import grpc
 
+from services.shared.runtime.process import user_name
+
 Endpoint = tuple[str, int]
 
 _SOCK_DIAG: Final = 4  # linux/netlink.h, linux/sock_diag.h, linux/inet_diag.h
@@ -111,14 +113,6 @@ def _packed(host: str) -> bytes:
     if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
         address = address.ipv4_mapped
     return address.packed
-
-
-def user_name(uid: int) -> str:
-    """Return the name of a user, or its number if it has none. It may ask a directory service."""
-    try:
-        return pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return str(uid)
 
 
 @cache

@@ -15,11 +15,11 @@ from primacy.topology.v1 import topology_pb2 as servers
 
 from lab.nodes.certificates import trust_of, trust_state
 from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.process import user_name
 from services.shared.runtime.rpc.authorization import named_by
 from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.rpc.status import parse_error
-from services.shared.runtime.security.identification import user_name
 from tests.support.other_user import NOBODY, needs_root, relay_of
 
 DB1, DB2 = "db1:3306", "db2"

@@ -13,11 +13,12 @@ from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 
 from lab.nodes.certificates import trust_of, trust_state
 from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.process import user_name
 from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.rpc.status import parse_error
 from services.shared.runtime.security.callers import FORWARDED_CALLER, SERVICE, Caller, current_caller, forwarded_caller
-from services.shared.runtime.security.identification import LoopbackIdentities, local_users, user_name
+from services.shared.runtime.security.identification import LoopbackIdentities, local_users
 from services.shared.runtime.security.roles import Role
 from tests.support.other_user import NOBODY, needs_root, relay_of, socket_of
 
