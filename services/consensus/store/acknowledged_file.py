@@ -17,6 +17,8 @@ from typing import Final
 
 import google_crc32c
 
+from services.shared.runtime.private_files import sync_path
+
 EVERY: Final = 1_000
 """Number of entries by which the file may lag behind the database."""
 _SECTOR: Final = 4096
@@ -106,11 +108,7 @@ class AcknowledgedFile:
             os.fsync(file.fileno())
         blank.rename(self._path)
         self._sequence += 1
-        directory = os.open(self._path.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        sync_path(self._path.parent)
 
     def _save(self, acknowledged: AcknowledgedPosition) -> None:
         self._sequence += 1

@@ -57,6 +57,7 @@ from services.consensus.store.loading import (
 from services.consensus.store.statements import Statements, StoredMember, entry_row, member_checksum, vote_row
 from services.consensus.store.store import StoreOptions, acknowledged_position, make_backend
 from services.shared.group_version import MAX_GROUP_VERSION
+from services.shared.runtime.private_files import sync_path
 
 _PAGES: int = 1_000
 """Number of pages copied at a time; the member can write in between."""
@@ -95,12 +96,8 @@ def _copy(source: Path, target: Path) -> None:
         with copy:
             copy.execute("UPDATE raft_member SET quarantine = ?, crc32c = ?", (_BACKUP, member_checksum(member)))
         copy.execute("PRAGMA journal_mode=DELETE")  # Makes the copy a single file, without a write-ahead log.
-    for place in (target, target.absolute().parent):
-        descriptor = os.open(place, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+    sync_path(target)
+    sync_path(target.absolute().parent)
 
 
 def read_only(url: str, acknowledged: Path | None = None) -> tuple[LoadedStore, tuple[str, ...]]:

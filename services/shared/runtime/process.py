@@ -1,4 +1,4 @@
-"""Conditions that a process needs: a free port, a responsive event loop, and enough open files.
+"""What a process needs from its host: a free port, a responsive event loop, enough open files, and names of users.
 
 A port in the range for outgoing connections (Linux: 32768 to 60999) may be in use by one of them. A client that
 connects to such a port before anything listens there may even get it as its own port, and so be connected to itself.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from ipaddress import IPv6Address, ip_address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NamedTuple, Self
 
 DEFAULT_PORT: Final = 3306
@@ -93,6 +93,12 @@ def is_address(host: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def plain_address(text: str) -> IPv4Address | IPv6Address:
+    """Parse an IP address without its zone, and an IPv4-mapped IPv6 address as IPv4; or raise `ValueError`."""
+    address = ip_address(text.partition("%")[0])
+    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
 
 
 @lru_cache(maxsize=65536)

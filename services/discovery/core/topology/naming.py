@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.shared.topology.key import InstanceKey, is_address
+from services.shared.topology.key import InstanceKey, is_address, plain_address
 
 RETRY_DELAY: Final = timedelta(seconds=30)
 """The delay before a failed or rejected DNS lookup is repeated: longer than a brief outage, but short for a fix."""
@@ -148,14 +148,10 @@ def why_lookup_rejected(host: str, result: LookupResult) -> str:
     If the name of another host resolved to a loopback address, each node would find a different server under this name.
     Debian, for example, maps its own host name to 127.0.1.1.
     """
-    loopback = [address for address in result.addresses if ipaddress.ip_address(_strip_zone(address)).is_loopback]
+    loopback = [address for address in result.addresses if ipaddress.ip_address(address).is_loopback]
     if loopback and host != "localhost":
         return f"{loopback[0]} is this machine's loopback address"
     return ""
-
-
-def _strip_zone(address: str) -> str:
-    return address.partition("%")[0]
 
 
 def is_resolved_elsewhere(addresses: Iterable[str], peer: str) -> bool:
@@ -164,12 +160,5 @@ def is_resolved_elsewhere(addresses: Iterable[str], peer: str) -> bool:
     Args:
         peer: The remote address of the open connection.
     """
-    resolved_addresses = {_normalize_address(address) for address in addresses}
-    return bool(resolved_addresses) and bool(peer) and _normalize_address(peer) not in resolved_addresses
-
-
-def _normalize_address(address: str) -> str:
-    """Return an address without its zone, and an IPv4-mapped IPv6 address as IPv4."""
-    parsed = ipaddress.ip_address(_strip_zone(address))
-    mapped = getattr(parsed, "ipv4_mapped", None)
-    return str(mapped or parsed)
+    resolved_addresses = {plain_address(address) for address in addresses}
+    return bool(resolved_addresses) and bool(peer) and plain_address(peer) not in resolved_addresses

@@ -6,8 +6,9 @@ import os
 import socket
 import time
 from contextlib import suppress
-from ipaddress import IPv6Address, ip_address
 from typing import Final
+
+from services.shared.topology.key import plain_address
 
 _DESCRIPTORS: Final = "/proc/self/fd"
 _LOOK_S: Final = 0.05
@@ -66,7 +67,4 @@ def _socket(descriptor: int) -> socket.socket | None:
 
 
 def _plain(host: str, port: int) -> Client:
-    address = ip_address(host)
-    if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
-        address = address.ipv4_mapped
-    return str(address), port
+    return str(plain_address(host)), port

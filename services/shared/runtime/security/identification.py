@@ -18,13 +18,13 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache, lru_cache
-from ipaddress import IPv6Address, ip_address
 from typing import Any, Final
 from urllib.parse import unquote
 
 import grpc
 
 from services.shared.runtime.process import user_name
+from services.shared.topology.key import plain_address
 
 Endpoint = tuple[str, int]
 
@@ -109,10 +109,7 @@ def local_users() -> LocalUsers:
 
 @lru_cache(maxsize=64)
 def _packed(host: str) -> bytes:
-    address = ip_address(host)
-    if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
-        address = address.ipv4_mapped
-    return address.packed
+    return plain_address(host).packed
 
 
 @cache
