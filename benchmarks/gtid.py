@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from benchmarks.report import report
-from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.topology.gtid import MysqlGtidSet
 
 BENCH: Final = "gtid"
 UUID: Final = "3e11fa47-71ca-11e1-9e33-c80aa9429562"

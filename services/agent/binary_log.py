@@ -19,7 +19,7 @@ from typing import IO, Final, NamedTuple
 from services.agent.errors import Refused
 from services.agent.process import Process
 from services.shared.mysql.binlog import ENCRYPTED_MAGIC, GTIDS, HEADER, MAGIC, Gtid, Kind, earlier_gtids
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.topology.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 
 _CHECKSUM: Final = 4
 _STANDALONE: Final = 0x01

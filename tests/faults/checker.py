@@ -22,7 +22,7 @@ from lab.eventually import eventually
 from lab.sites import SQL_ERRORS, Server, Sites
 from lab.sites.application import Write
 from lab.sites.node import Api, NodeUnavailable, verdict_word
-from services.shared.mysql.gtid import parse_gtid_set
+from services.shared.topology.gtid import parse_gtid_set
 from tests.faults.claims import Promotion, Violation, judge_loss, table_differences
 from tests.faults.outcome import Outcome
 from tests.faults.plan import Action, Fault

@@ -21,7 +21,7 @@ from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.errors import ExportFailed
 from services.recovery.export.files import Export
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from tests.simulation.copies import Witness

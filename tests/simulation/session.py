@@ -28,12 +28,12 @@ from services.shared.mysql.binlog import listed_earlier_gtids
 from services.shared.mysql.commit_waits import committed_position
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import ConnectionLost, ServerTimeout, StatementFailed
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.own_writes import continued_write_time
 from services.shared.mysql.privileges import Task
 from services.shared.mysql.read_only import REFUSALS_KEPT_S
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet, difference
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.gtid import GtidFormatError, MysqlGtidSet, difference
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberState

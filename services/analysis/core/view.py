@@ -23,13 +23,13 @@ from services.analysis.core.registry import EndedRecovery
 from services.analysis.core.replica import is_binlog_server, is_primary
 from services.shared.advice.advice import NO_ADVICE, Advice
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare
-from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.durability import never_falls_back
 from services.shared.registry.observers import Observer
 from services.shared.registry.policy import Durability
 from services.shared.replication.upstreams import written_by
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.findings import FindingKind
+from services.shared.topology.gtid import GtidSet
 from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role

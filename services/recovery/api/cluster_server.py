@@ -17,13 +17,13 @@ from services.recovery.controller.declarations.upstreams import Upstreams
 from services.recovery.messages.convert import roles_to_proto, standby_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.shared.group.record import Pause
-from services.shared.mysql.gtid import abbreviated
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.rpc.authorization import RoleMissing
 from services.shared.runtime.rpc.requests import words_from_request
 from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.security.roles import Role
+from services.shared.topology.gtid import abbreviated
 from services.shared.topology.instance import is_endpoint
 
 CLUSTER_SERVICE_NAME: Final = "primacy.recovery.v1.ClusterService"

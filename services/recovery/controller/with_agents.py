@@ -29,8 +29,8 @@ from services.recovery.core.model.steps.rewind import CheckRowsCommand, KillComm
 from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.ports import Agents
 from services.shared.mysql.extra_transactions import Same
-from services.shared.mysql.gtid import GtidFormatError
 from services.shared.runtime.clock import monotonic_s
+from services.shared.topology.gtid import GtidFormatError
 
 if TYPE_CHECKING:
     from services.recovery.controller.runner import RecoveryRunner

@@ -38,9 +38,9 @@ from services.recovery.execute.channels import change_to_address, why_not_applyi
 from services.recovery.execute.waiting import ProgressDeadline, pauses
 from services.recovery.execute.work import AnyWork, StepFailed, Work, end_application_sessions, kill_and_wait
 from services.shared.mysql.errors import MysqlError
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.gtid import GtidSet, MariadbGtidSet, abbreviated
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

@@ -17,8 +17,8 @@ from services.recovery.execute.applier import (
 )
 from services.recovery.execute.commits import release_read_lock
 from services.recovery.execute.work import Work
-from services.shared.mysql.gtid import is_abbreviated
 from services.shared.runtime.clock import utc_now
+from services.shared.topology.gtid import is_abbreviated
 
 _RECENT: Final = timedelta(milliseconds=100)
 

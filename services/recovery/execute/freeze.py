@@ -21,8 +21,8 @@ from services.recovery.execute.channels import why_not_applying
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, Work
-from services.shared.mysql.gtid import abbreviated
 from services.shared.runtime.clock import monotonic_s, sleep
+from services.shared.topology.gtid import abbreviated
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

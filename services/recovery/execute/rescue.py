@@ -16,10 +16,10 @@ from services.recovery.execute.channels import thread_errors
 from services.recovery.execute.commits import release_read_lock
 from services.recovery.execute.waiting import ProgressDeadline
 from services.recovery.execute.work import AnyWork, StepFailed, Work, end_application_sessions
-from services.shared.mysql.gtid import GtidSet, abbreviated
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.gtid import GtidSet, abbreviated
 from services.shared.topology.value import altered
 
 _WAIT_SLICE: Final = timedelta(milliseconds=100)

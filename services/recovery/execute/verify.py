@@ -14,8 +14,8 @@ from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult
 from services.recovery.execute.channels import thread_errors
 from services.shared.mysql.extra_transactions import Has, compare
-from services.shared.mysql.gtid import GtidSet
 from services.shared.runtime.clock import monotonic_s
+from services.shared.topology.gtid import GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

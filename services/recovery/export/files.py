@@ -16,9 +16,9 @@ from services.recovery.export.errors import ExportUnknown, Incomplete, as_export
 from services.recovery.export.events import saved_events
 from services.recovery.export.transactions import Errant, MysqlErrant, connected, only_on, read_log
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.private_files import complete_directory, create_private
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.key import InstanceKey
 
 _RESERVE: Final = 256 << 20

@@ -13,7 +13,7 @@ from services.recovery.export.transactions import Errant, MariadbErrant, MysqlEr
 from services.shared.mysql.binlog import Kind
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.extra_transactions import newest_by_server
-from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

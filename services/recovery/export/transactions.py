@@ -17,9 +17,9 @@ from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.errors import AccessDenied, PrivilegeMissing
 from services.shared.mysql.extra_transactions import find_missing_by_writer, newest_by_server
-from services.shared.mysql.gtid import GtidSet, MysqlGtidSet, abbreviated
 from services.shared.mysql.privileges import Task, grant_statement, required_privileges
 from services.shared.runtime.clock import utc_now
+from services.shared.topology.gtid import GtidSet, MysqlGtidSet, abbreviated
 from services.shared.topology.key import InstanceKey
 
 _STATEMENT_LIMIT: Final = timedelta(seconds=10)

@@ -65,13 +65,13 @@ from services.shared.mapping import (
     time_to_proto,
 )
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.gtid import MAX_TEXT, abbreviated
 from services.shared.narration.recoveries import format_outage, narrate
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import policy_to_proto
 from services.shared.topology.channel import Upstream
 from services.shared.topology.convert import key_from_proto, upstream_from_proto, upstream_to_proto
 from services.shared.topology.findings import FindingKind
+from services.shared.topology.gtid import MAX_TEXT, abbreviated
 from services.shared.topology.key import InstanceKey
 
 _MAX_SET: Final = 40_000

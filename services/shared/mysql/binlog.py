@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import IO, Any, Final, NamedTuple
 
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.topology.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 
 MARIADB_GTID: Final = re.compile(r"\b(\d{1,10})-(\d{1,10})-(\d{1,20})\b")
 MAGIC: Final = b"\xfebin"

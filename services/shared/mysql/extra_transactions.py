@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NoReturn
 
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated, find_missing
+from services.shared.topology.gtid import GtidSet, MariadbGtidSet, abbreviated, find_missing
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
 

@@ -19,8 +19,8 @@ from google.protobuf.message import Message
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.mysql.dialect import flavor_of
-from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.convert import flavor_from_proto, flavor_to_proto, key_from_proto, snapshot_from_proto
+from services.shared.topology.gtid import GtidSet
 from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot

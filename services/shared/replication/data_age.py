@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from services.shared.mysql.gtid import find_missing
 from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.gtid import find_missing
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import NO_RESPONSE

@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import astuple
 
 from services.shared.mysql.extra_transactions import newest_by_server
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.topology.channel import ReplicationChannel, ReplicationFilters, Upstream
+from services.shared.topology.gtid import GtidSet, MariadbGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.value import altered

@@ -13,9 +13,9 @@ from typing import Final
 
 from msgspec import field
 
-from services.shared.mysql.gtid import UNKNOWN_GTIDS, GtidSet
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ReplicationFilters
 from services.shared.topology.drift import Drift
+from services.shared.topology.gtid import UNKNOWN_GTIDS, GtidSet
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, Suspicion
 from services.shared.topology.role import Role

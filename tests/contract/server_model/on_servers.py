@@ -23,9 +23,9 @@ from services.recovery.core.model import operations as op
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.dialect import MASK, Dialect, literal
 from services.shared.mysql.errors import ConnectionLost, ServerUnreachable, error_kind
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.read_only import is_set_by_hand, select_origins
 from services.shared.runtime.system import RealSystem
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.value import altered

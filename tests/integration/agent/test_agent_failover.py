@@ -30,9 +30,9 @@ from lab.replication import contradict, executed_gtids, has_applied, hold_rows, 
 from services.agent.binary_log import with_checksum
 from services.agent.settings import FILE_VARIABLE
 from services.shared.mysql.binlog import GTIDS, HEADER
-from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.registry.policy import LossRule
 from services.shared.runtime.config.nodes import Service
+from services.shared.topology.gtid import parse_gtid_set
 from services.shared.topology.server import Flavor
 from tests.support.impostor import impostor
 from tests.support.other_user import NOBODY

@@ -29,9 +29,9 @@ from lab.replication import executed_gtids
 from services.recovery.export.errors import ExportFailed
 from services.recovery.export.rolled_back import first_committed
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.mysql.gtid import difference
 from services.shared.registry.policy import Durability
 from services.shared.runtime.config.nodes import Service
+from services.shared.topology.gtid import difference
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 

@@ -25,10 +25,10 @@ from services.shared.mysql.change_source import ChannelConfig, change_source
 from services.shared.mysql.connect import AnswerPending, ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import AccessDenied, ConnectionLost, PrivilegeMissing, ServerTimeout, StatementFailed
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.replication_status import channels_from_rows
 from services.shared.mysql.results import Columns, LazyRows
 from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor

@@ -31,7 +31,7 @@ from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.execute.mysql.connection import end_statement
 from services.recovery.execute.session import LOCK
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.mysql.gtid import abbreviated
+from services.shared.topology.gtid import abbreviated
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor, SemiSync
 from tests.support.recovery.fakes import FakeLease

@@ -14,8 +14,8 @@ from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.outcome import assert_conditions
 from lab.nodes.suite import Suite, SuiteNode
-from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.registry.policy import Durability
+from services.shared.topology.gtid import parse_gtid_set
 from services.shared.topology.server import Flavor
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]

@@ -29,10 +29,10 @@ from lab.rebuild_hook import DatabaseHost, rebuild_hook
 from lab.replication import executed_gtids, has_received_all, is_replicating
 from lab.supervised import supervised
 from services.shared.mysql.account_sql import account_statements
-from services.shared.mysql.gtid import difference
 from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task
 from services.shared.registry.policy import Durability
 from services.shared.topology.convert import key_from_proto
+from services.shared.topology.gtid import difference
 from tests.support.recovery.lab_world import insert, is_writable, rows
 
 pytestmark = pytest.mark.timeout(400)

@@ -12,7 +12,7 @@ import pytest
 from services.agent.binary_log import History, Tail, find_tail, with_checksum
 from services.agent.errors import Refused
 from services.shared.mysql.binlog import HEADER, MAGIC, Gtid, Kind
-from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.topology.gtid import MysqlGtidSet
 
 ROWS = b"rows" * 10
 

@@ -16,12 +16,12 @@ from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
 from services.shared.advice.advice import NO_ADVICE, Advice, StartServer, by_hand
 from services.shared.mysql.extra_transactions import Has, Unknown, newest_by_server, written_as_replica
-from services.shared.mysql.gtid import (
+from services.shared.topology.drift import drift_text, handling_of
+from services.shared.topology.gtid import (
     NO_GTIDS,
     GtidSet,
     find_missing,
 )
-from services.shared.topology.drift import drift_text, handling_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role

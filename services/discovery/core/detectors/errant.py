@@ -16,7 +16,7 @@ from typing import Final
 
 from services.discovery.core.clusters.replication_graph import Graph
 from services.shared.mysql.extra_transactions import logged_alone
-from services.shared.mysql.gtid import GtidSet
+from services.shared.topology.gtid import GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor

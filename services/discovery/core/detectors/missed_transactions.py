@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from services.shared.mysql.extra_transactions import lost_own, newest_by_server
-from services.shared.mysql.gtid import abbreviated, find_missing
+from services.shared.topology.gtid import abbreviated, find_missing
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor

@@ -20,8 +20,8 @@ from services.discovery.core.probes.statements import select_dynamic
 from services.shared.mysql.binlog import EVENTS_UP_TO_FIRST_GTID, first_listed_gtid, listed_earlier_gtids
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.extra_transactions import applied_position, newest_by_server
-from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, difference, find_missing
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, difference, find_missing
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import has_restarted
 from services.shared.topology.role import Role

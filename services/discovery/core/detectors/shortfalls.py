@@ -24,8 +24,8 @@ from services.discovery.core.probes.profile import (
     Profile,
 )
 from services.shared.mysql.dialect import SYSTEM_DATABASES, literal
-from services.shared.mysql.gtid import find_missing
 from services.shared.registry.items import moment
+from services.shared.topology.gtid import find_missing
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.shortfall import OF_SCHEMA, Lack, SchemaComparison, Shortfall

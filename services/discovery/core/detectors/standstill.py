@@ -6,8 +6,8 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.discovery.core.detectors.missed_transactions import MissedTransactions
-from services.shared.mysql.gtid import find_missing
 from services.shared.topology.channel import REASONABLE_LAG, BinlogPosition
+from services.shared.topology.gtid import find_missing
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.shortfall import Lack, Shortfall

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.discovery.core.model import ProbeResult
-from services.shared.mysql.gtid import find_missing
+from services.shared.topology.gtid import find_missing
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_readings, started_after_reading

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.shared.advice.advice import NO_ADVICE, Advice
-from services.shared.mysql.gtid import abbreviated
 from services.shared.runtime.errors import DomainError
+from services.shared.topology.gtid import abbreviated
 
 
 @dataclass

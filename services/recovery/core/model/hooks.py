@@ -25,8 +25,8 @@ from typing import Final
 from services.recovery.core.model.plan import Loss
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.shared.mysql.gtid import abbreviated
 from services.shared.topology.findings import FindingKind
+from services.shared.topology.gtid import abbreviated
 from services.shared.topology.key import InstanceKey
 from services.shared.wording import without_url_secrets
 

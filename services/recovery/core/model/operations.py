@@ -27,7 +27,6 @@ from services.shared.mysql.change_source import (
     position_options,
 )
 from services.shared.mysql.dialect import MASK, Dialect, account, identifier, literal
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.option_file import option_lines
 from services.shared.mysql.read_only import ADMIT, BINDS_ADMINISTRATORS, KEEP_READ_LOCK, lock_out
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
@@ -38,6 +37,7 @@ from services.shared.topology.channel import (
     ReplicationFilters,
     ThreadState,
 )
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor

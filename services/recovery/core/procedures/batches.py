@@ -41,8 +41,8 @@ from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.fence import execute_or_abort
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.procedures.safety.binary_logs import sum_sizes
-from services.shared.mysql.gtid import GtidSet
 from services.shared.runtime.config.values import size_text
+from services.shared.topology.gtid import GtidSet
 
 _SPACE_FACTOR: Final = 3
 """A replica writes each transaction to its relay log, to its binary log, and to its tables."""

@@ -17,7 +17,7 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState, make_step
 from services.recovery.core.procedures.run import Procedure, Run, execute
 from services.recovery.core.procedures.safety.rewind import why_may_have
-from services.shared.mysql.gtid import NO_GTIDS, GtidSet, MysqlGtidSet, abbreviated
+from services.shared.topology.gtid import NO_GTIDS, GtidSet, MysqlGtidSet, abbreviated
 from services.shared.topology.instance import Instance
 
 

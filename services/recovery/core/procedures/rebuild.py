@@ -52,9 +52,9 @@ from services.shared.mysql.extra_transactions import (
     never_sent,
     written_as_replica,
 )
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import Durability, Policy
 from services.shared.topology.drift import drift_text
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role

@@ -60,9 +60,9 @@ from services.recovery.core.model.servers.replicate_from import (
 from services.recovery.core.model.step import Step
 from services.recovery.core.model.steps.change import change_step, start_step, stop_step
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
-from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.gtid import GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberRole

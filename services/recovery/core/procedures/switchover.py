@@ -58,9 +58,9 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run, Togethe
 from services.recovery.core.procedures.safety.loss import why_unlogged
 from services.recovery.core.procedures.safety.loss_bounds import why_crash_may_lose
 from services.recovery.core.procedures.upstream import release_upstreams_steps, why_upstream_stays
-from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.replication.readiness import FailedCheck, text_of
 from services.shared.topology.drift import drift_text, why_loss_hidden
+from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

@@ -22,12 +22,12 @@ from services.shared.mysql.account_sql import account_statements
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.errors import MysqlError, ServerUnreachable
-from services.shared.mysql.gtid import GTID_MODES
 from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS
 from services.shared.mysql.read_only import parse_switch
 from services.shared.mysql.results import Row
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.logs import TaskThreads
+from services.shared.topology.gtid import GTID_MODES
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor

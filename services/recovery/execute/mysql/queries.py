@@ -49,7 +49,6 @@ from services.shared.mysql.commit_waits import committed_position
 from services.shared.mysql.dialect import MASK, SYSTEM_DATABASES, Dialect, Statement, identifier, literal
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.inspection import select_options
 from services.shared.mysql.own_writes import continued_write_time, is_harmless
 from services.shared.mysql.privileges import Task, may_install_plugins
@@ -77,6 +76,7 @@ from services.shared.mysql.replication_status import (
 from services.shared.mysql.results import Row
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync, ServerSettings, WaitCause

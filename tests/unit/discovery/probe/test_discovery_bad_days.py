@@ -18,8 +18,8 @@ from services.discovery.core.scheduling.schedule import Pool, ProbePriority, Ran
 from services.discovery.probe.operator_queries import OperatorQueries
 from services.discovery.probe.prober import PymysqlProber
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.runtime.system import RealSystem
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, SuspicionCause

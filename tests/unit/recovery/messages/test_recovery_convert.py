@@ -38,9 +38,9 @@ from services.recovery.messages.convert import (
     step_record_to_proto,
 )
 from services.recovery.messages.convert_requests import change_request_from_proto, timeout_from_proto
-from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet, is_abbreviated
 from services.shared.runtime.errors import InvalidField
 from services.shared.topology.findings import FindingKind
+from services.shared.topology.gtid import GtidFormatError, MysqlGtidSet, is_abbreviated
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, key, primary, replica, uuid
 

@@ -23,9 +23,9 @@ from services.recovery.integrations.notifications.messages import Severity, of_r
 from services.recovery.integrations.notifications.notifier import Notifier
 from services.recovery.integrations.reporter import Reporter
 from services.recovery.messages import convert
-from services.shared.mysql.gtid import abbreviated
 from services.shared.registry.policy import Policy
 from services.shared.runtime.telemetry.metrics import Metrics
+from services.shared.topology.gtid import abbreviated
 from services.shared.topology.key import InstanceKey
 
 NOW = datetime(2026, 12, 24, 3, tzinfo=UTC)

@@ -14,7 +14,7 @@ from typing import Final
 
 from services.recovery.core.model.servers.record import MemberRecord
 from services.shared.mysql.extra_transactions import overtaken
-from services.shared.mysql.gtid import NO_GTIDS, GtidSet, MariadbGtidSet
+from services.shared.topology.gtid import NO_GTIDS, GtidSet, MariadbGtidSet
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import Role

@@ -36,9 +36,9 @@ from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.fence import FenceResult
 from services.recovery.core.model.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import Same
-from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import Policy
 from services.shared.replication.upstreams import written_by
+from services.shared.topology.gtid import GtidSet
 from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading

@@ -20,8 +20,8 @@ from services.shared.mysql.change_source import change_channel
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, written_as_replica
 from services.shared.mysql.foreign_writes import foreign_writes
-from services.shared.mysql.gtid import NO_GTIDS, UNKNOWN_GTIDS, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.gtid import NO_GTIDS, UNKNOWN_GTIDS, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

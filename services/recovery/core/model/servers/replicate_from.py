@@ -17,9 +17,9 @@ from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.shared.advice.replication import NEW_SERVER_ID
 from services.shared.mysql.extra_transactions import would_skip, written_past
-from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
+from services.shared.topology.gtid import GtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
 from services.shared.topology.role import Role

@@ -23,8 +23,8 @@ from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.model.steps.applier import ApplierCommand
 from services.recovery.core.model.steps.command import StepResult
 from services.shared.mysql.change_source import LATER
-from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

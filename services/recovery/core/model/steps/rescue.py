@@ -11,8 +11,8 @@ from services.recovery.core.model.servers.agents import LogOffer, get_primary_ho
 from services.recovery.core.model.servers.positions import get_failover_source, with_relay_log_applied
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.command import Command, DryRun, StepResult
-from services.shared.mysql.gtid import UNKNOWN_GTIDS, GtidSet
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
+from services.shared.topology.gtid import UNKNOWN_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

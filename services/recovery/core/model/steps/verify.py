@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
-from services.shared.mysql.gtid import GtidSet
+from services.shared.topology.gtid import GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

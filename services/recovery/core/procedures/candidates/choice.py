@@ -29,9 +29,9 @@ from services.recovery.core.procedures.candidates.eligibility import (
     why_no_source,
 )
 from services.recovery.core.procedures.candidates.outcome import Outcome, ReplicaSet, predict_outcome
-from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.replication.readiness import MismatchSeverity, readiness_of, text_of
 from services.shared.topology.drift import Use, drift_text, handling_of
+from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 

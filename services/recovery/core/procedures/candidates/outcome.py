@@ -51,10 +51,10 @@ from services.recovery.core.procedures.candidates.eligibility import (
     why_no_source,
 )
 from services.shared.mysql.extra_transactions import Has, logged_alone
-from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
 from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.drift import Drifts, Use, drift_text
+from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance, PromotionRule, responding
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor

@@ -25,9 +25,9 @@ from services.recovery.core.procedures.candidates.outcome import (
     can_pass_on_last_write,
     why_no_acknowledger,
 )
-from services.shared.mysql.gtid import MariadbGtidSet, difference
 from services.shared.registry.durability import may_acknowledge, never_falls_back
 from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.gtid import MariadbGtidSet, difference
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor

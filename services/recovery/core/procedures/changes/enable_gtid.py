@@ -28,9 +28,9 @@ from services.recovery.core.model.step import Step
 from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.changes.context import ChangeContext, GtidReadiness
 from services.recovery.core.procedures.repoint import change_source_step, check_channel_settings, check_gtid_sets
-from services.shared.mysql.gtid import GTID_MODES, MariadbGtidSet
 from services.shared.replication.upstreams import described
 from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.gtid import GTID_MODES, MariadbGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

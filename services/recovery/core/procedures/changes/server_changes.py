@@ -31,7 +31,7 @@ from services.recovery.core.procedures.safety.single_writer import (
     why_never_writable,
     why_second_writer,
 )
-from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
+from services.shared.topology.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 

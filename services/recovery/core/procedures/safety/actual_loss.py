@@ -20,7 +20,7 @@ from services.recovery.core.procedures.safety.unacknowledged import (
     is_same_classification,
 )
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost_own
-from services.shared.mysql.gtid import NO_GTIDS, GtidSet
+from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 

@@ -25,9 +25,9 @@ from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.servers.positions import find_gtids_from_other_sources
 from services.shared.mysql.extra_transactions import find_missing_by_writer, gtid_state_of, newest_by_server
-from services.shared.mysql.gtid import NO_GTIDS, UNKNOWN_GTIDS, GtidSet, MariadbGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.gtid import NO_GTIDS, UNKNOWN_GTIDS, GtidSet, MariadbGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.role import Role

@@ -38,9 +38,9 @@ from services.recovery.core.procedures.safety.durability import (
     should_acknowledge,
     was_seen_strict,
 )
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.durability import are_commits_waiting, never_falls_back
 from services.shared.registry.items import moment
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

@@ -33,9 +33,9 @@ from services.recovery.core.procedures.safety.loss_bounds import (
 )
 from services.recovery.core.procedures.safety.no_avoidable_loss import find_abandoned, shows_waiting_commits
 from services.shared.mysql.extra_transactions import Has, Unknown
-from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.topology.drift import drift_text, why_loss_hidden
+from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role

@@ -31,10 +31,10 @@ from services.recovery.core.model.steps.rescue import RescueResult
 from services.recovery.core.procedures.safety.degradation import why_not_in_sync
 from services.recovery.core.procedures.safety.durability import has_replicated_commits
 from services.recovery.core.procedures.safety.no_avoidable_loss import shows_waiting_commits
-from services.shared.mysql.gtid import NO_GTIDS
 from services.shared.registry.durability import may_acknowledge, never_falls_back, outside_acknowledger_count
 from services.shared.registry.items import moment
 from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.gtid import NO_GTIDS
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, has_run_for, match_readings, started_after

@@ -45,8 +45,8 @@ from services.shared.mysql.extra_transactions import (
     gtid_state_of,
     newest_by_server,
 )
-from services.shared.mysql.gtid import NO_GTIDS, GtidSet, MariadbGtidSet
 from services.shared.registry.items import moment
+from services.shared.topology.gtid import NO_GTIDS, GtidSet, MariadbGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import start_time

@@ -21,8 +21,8 @@ from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.servers.agents import TailSearch
 from services.shared.mysql.extra_transactions import Same, compare, newest_by_server
-from services.shared.mysql.gtid import MariadbGtidSet
 from services.shared.registry.policy import Policy
+from services.shared.topology.gtid import MariadbGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role

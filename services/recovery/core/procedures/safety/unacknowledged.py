@@ -10,8 +10,8 @@ from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTra
 from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.model.steps.fence import FenceResult, UnacknowledgedCount
 from services.shared.mysql.extra_transactions import Comparison, Has, Unknown
-from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.gtid import GtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import start_time
 

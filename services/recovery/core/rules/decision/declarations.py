@@ -22,10 +22,10 @@ from services.recovery.core.procedures.safety.single_writer import why_never_wri
 from services.recovery.core.rules.decision.notes import as_primary, renew_record
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.extra_transactions import Has, Unknown, compare
-from services.shared.mysql.gtid import GtidSet
 from services.shared.replication.upstreams import channel_of, described, options_of, why_immovable, written_by
 from services.shared.topology.channel import ReplicationFilters, Upstream, UpstreamState
 from services.shared.topology.drift import drift_text, handling_of, why_loss_hidden
+from services.shared.topology.gtid import GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role

@@ -16,8 +16,8 @@ from services.recovery.core.procedures.safety.no_avoidable_loss import (
 )
 from services.recovery.core.rules.decision.decision import DecisionInput
 from services.shared.mysql.extra_transactions import why_cannot_catch_up
-from services.shared.mysql.gtid import NO_GTIDS, GtidSet
 from services.shared.registry.policy import LossRule
+from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import start_time, started_after
 from services.shared.topology.role import Role

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 from services.recovery.core.model.plan import CandidateVerdict, LossState
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.shared.mysql.gtid import NO_GTIDS, parse_gtid_set
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.gtid import NO_GTIDS, parse_gtid_set
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor
 from tests.support.recovery.topologies import (

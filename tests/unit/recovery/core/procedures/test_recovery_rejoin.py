@@ -12,7 +12,6 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.procedures.safety.durability import FOREVER
 from services.recovery.core.rules.decision.notes import build_final_notes
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import (
     ChannelSettings,
     ReplicationChannel,
@@ -20,6 +19,7 @@ from services.shared.topology.channel import (
     ThreadState,
     Upstream,
 )
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync

@@ -13,8 +13,8 @@ from services.recovery.core.model.servers.replicate_from import (
     needs_address,
     would_be_refused,
 )
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, ThreadState, TlsProfile
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor, SemiSync
 from tests.support.recovery.topologies import READ, UNREADABLE, P, key, primary, replica, snapshot, uuid

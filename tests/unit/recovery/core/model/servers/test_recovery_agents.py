@@ -18,8 +18,8 @@ from services.recovery.core.model.steps.fence import FenceCommand
 from services.recovery.core.model.steps.rescue import RescueCommand, RescueResult
 from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.health.agents import find_agent_problems, find_unwatched_servers, summarize_agents
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import LossRule, Policy
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import ServerSettings
 from tests.support.recovery.driven import Crash, Journal, drive, resumed

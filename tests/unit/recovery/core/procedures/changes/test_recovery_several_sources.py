@@ -17,8 +17,8 @@ from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.mysql.gtid import MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.gtid import MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from tests.support.mysql_stand_in import Answer, mysql_stand_in
 from tests.support.recovery.fakes import FakeLease

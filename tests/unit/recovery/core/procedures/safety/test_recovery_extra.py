@@ -24,8 +24,8 @@ from services.shared.mysql.extra_transactions import (
     lost_own,
     never_sent,
 )
-from services.shared.mysql.gtid import MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.gtid import MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.server import MariadbGtidState
 from tests.support.recovery.topologies import NOW, READ, gtids, mariadb_primary, primary, replica, uuid
 

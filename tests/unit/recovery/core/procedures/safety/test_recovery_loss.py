@@ -15,8 +15,8 @@ from services.recovery.core.model.steps.fence import FenceResult
 from services.recovery.core.procedures.failover import plan_failover
 from services.recovery.core.procedures.safety.actual_loss import correct_loss, measure_actual_loss
 from services.recovery.core.procedures.safety.log_order import may_repeat_gtids
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
+from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import MariadbGtidState, SemiSync
 from tests.support.recovery.topologies import (

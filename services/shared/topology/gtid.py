@@ -11,8 +11,8 @@ from functools import lru_cache, reduce, wraps
 from operator import sub
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
-from services.shared.mysql.gtid_intervals import GtidFormatError as GtidFormatError
-from services.shared.mysql.gtid_intervals import (
+from services.shared.topology.gtid_intervals import GtidFormatError as GtidFormatError
+from services.shared.topology.gtid_intervals import (
     Intervals,
     RecentTexts,
     count_of,

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.mysql.gtid import (
+from services.shared.topology.gtid import (
     NO_GTIDS,
     UNKNOWN_GTIDS,
     GtidFormatError,
@@ -17,7 +17,7 @@ from services.shared.mysql.gtid import (
     find_missing,
     parse_gtid_set,
 )
-from services.shared.mysql.gtid_intervals import RecentTexts
+from services.shared.topology.gtid_intervals import RecentTexts
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
