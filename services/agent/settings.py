@@ -10,6 +10,7 @@ from typing import Annotated, Final
 import msgspec
 
 from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.config.values import read_text, split_list
 
 _FILE: Final = Path("/etc/primacy-agent/agent.toml")
 FILE_VARIABLE: Final = "PRIMACY_AGENT_CONFIG"
@@ -99,12 +100,12 @@ class AgentSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     def __post_init__(self) -> None:
         if len({server.port for server in self.servers}) < len(self.servers):
             raise ValueError("two servers have the same port")
-        for node in self.nodes:
+        for node in split_list(self.nodes):
             NodeAddress.parse(node)
 
     @property
     def node_endpoints(self) -> list[str]:
-        return [NodeAddress.parse(node).endpoint(Service.RECOVERY) for node in self.nodes]
+        return [NodeAddress.parse(node).endpoint(Service.RECOVERY) for node in split_list(self.nodes)]
 
     @property
     def tls_enabled(self) -> bool:
@@ -122,6 +123,6 @@ def settings_file(environ: Mapping[str, str]) -> Path:
 def read_settings(file: Path) -> AgentSettings:
     """Return the settings in a file; raise `OSError`, or `ValueError` with the file, the mistake and its key."""
     try:
-        return msgspec.toml.decode(file.read_bytes(), type=AgentSettings)
+        return msgspec.toml.decode(read_text(file), type=AgentSettings)
     except msgspec.DecodeError as error:
         raise ValueError(f"{file}: {error}") from None

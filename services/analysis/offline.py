@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import re
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
@@ -51,6 +50,7 @@ from services.shared.offline.offline_file import (
 )
 from services.shared.offline.snapshot_file import Path, SnapshotFile, SnapshotFileError, wrong_time
 from services.shared.runtime.clock import utc_now
+from services.shared.runtime.config.patterns import parse_host_patterns
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -93,11 +93,9 @@ def _limits(settings: pb.AnalysisSettings) -> AnalysisLimits:
     filters = "recovery_ignore_hostname_filters"
     for number, pattern in enumerate(settings.recovery_ignore_hostname_filters):
         try:
-            re.compile(pattern)
-        except re.error as error:
-            raise SnapshotFileError(
-                ("settings", filters, number), f"{pattern!r} is not a regular expression: {error}"
-            ) from None
+            parse_host_patterns([pattern])
+        except ValueError as error:
+            raise SnapshotFileError(("settings", filters, number), str(error)) from None
     locked = settings.reasonable_locked_semi_sync
     return AnalysisLimits(
         lag=_duration(settings, "reasonable_replication_lag", AnalysisLimits().lag),

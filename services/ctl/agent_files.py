@@ -22,6 +22,7 @@ from services.ctl.node_files import short_address
 from services.ctl.systemd import ask_systemd, has_unit, systemctl
 from services.ctl.text import Line, good, line, strong, warn
 from services.shared.runtime.config.nodes import NodeAddress
+from services.shared.runtime.config.values import read_text
 from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.security.certificates import AGENT, names_in
 from services.shared.runtime.security.enrollment import Invitation
@@ -75,7 +76,7 @@ def configured_data_dir() -> Path:
 
 def _configuration() -> dict[str, Any]:
     file = settings_file(os.environ)
-    return tomlkit.loads(file.read_text()).unwrap() if file.exists() else {}
+    return tomlkit.loads(read_text(file)).unwrap() if file.exists() else {}
 
 
 def set_up_agent(

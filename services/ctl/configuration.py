@@ -68,7 +68,9 @@ def mistakes(environ: Mapping[str, str]) -> list[ConfigError]:
 
 
 def _mistakes_of(kind: type[ServiceSettings], environ: Mapping[str, str]) -> Iterator[ConfigError]:
-    given = Sources(kind, environ).given
+    sources = Sources(kind, environ)
+    given = sources.given
+    yield from sources.find_unusable_files()
     for name, file in given.items():
         if name.endswith("_file") and name not in _WRITTEN_FILES and not os.access(str(file.value), os.R_OK):
             yield ConfigError(file.place, file.key, f"cannot read {file.value}")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Annotated, Final
@@ -59,13 +60,14 @@ def encryptor(passphrase: str) -> Callable[[bytes], bytes]:
 
 def decrypt(data: bytes, passphrase: str) -> bytes:
     """Return the content, or raise `ValueError`."""
-    try:
-        return _cipher(passphrase, data[:_SALT]).decrypt(data[_SALT : _SALT + _NONCE], data[_SALT + _NONCE :], None)
-    except (InvalidTag, ValueError):
-        raise ValueError("the passphrase is wrong, or a key is damaged; nothing was changed") from None
+    # Earlier backups were encrypted with the byte order mark of the passphrase's file.
+    for secret in (passphrase, f"\ufeff{passphrase}"):
+        with suppress(InvalidTag, ValueError):
+            return _cipher(secret, data[:_SALT]).decrypt(data[_SALT : _SALT + _NONCE], data[_SALT + _NONCE :], None)
+    raise ValueError("the passphrase is wrong, or a key is damaged; nothing was changed")
 
 
-@lru_cache(maxsize=1)
+@lru_cache(maxsize=2)
 def _cipher(passphrase: str, salt: bytes) -> AESGCM:
     # The parameters that OWASP recommends: 128 MiB, and a third of a second.
     return AESGCM(Scrypt(salt, length=32, n=2**17, r=8, p=1).derive(passphrase.encode()))

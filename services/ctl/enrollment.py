@@ -72,7 +72,7 @@ def enroll(node: NodeAddress, invitation: Invitation, key: PrivateKey, name: str
 
 def _redeem(node: NodeAddress, authority: bytes, invitation: Invitation, key: PrivateKey, name: str) -> Enrollment:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(cadata=authority.decode())
+    context.load_verify_locations(cadata=authority.decode("utf-8-sig"))
     body = msgspec.json.encode(EnrollmentRequest(invitation.secret, signing_request(key), name))
     status, response = _request(node, context, body)
     if status != HTTPStatus.OK:

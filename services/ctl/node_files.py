@@ -33,7 +33,14 @@ from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.configuration import DATA_DIR, DROP_IN_DIRECTORY, ConfigFile, merge_tables
 from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, NodeAddress
-from services.shared.runtime.config.values import CONFIG_VARIABLE, JOINED_FILE, config_path_to_write, read_secret
+from services.shared.runtime.config.values import (
+    CONFIG_VARIABLE,
+    JOINED_FILE,
+    config_path_to_write,
+    read_secret,
+    read_text,
+    split_list,
+)
 from services.shared.runtime.private_files import GROUP_READABLE, replace_file
 from services.shared.runtime.security.certificates import (
     NODE_LIFETIME,
@@ -243,7 +250,7 @@ class NodeFiles:
             clone_user: Like `replication_user`.
         """
         mysql = {**_MYSQL_DEFAULTS, **self.config.get("mysql", {})}
-        managed = self.config.get("recovery", {}).get("managed_accounts", ())
+        managed = split_list(self.config.get("recovery", {}).get("managed_accounts", ()))
         accounts = [
             self._account(prefix, mysql[f"{prefix}user"], mysql[f"{prefix}password_file"], tasks)
             for prefix, tasks in (("reader_", READER_TASKS), ("", INSTALLED_TASKS))
@@ -414,9 +421,10 @@ class NodeFiles:
         config = self._with_drop_ins(config)
         certificate = self._path(config["tls"]["cert_file"])
         names = names_in(x509.load_pem_x509_certificate(certificate.read_bytes()))
-        if missing := {config["node"], NodeAddress.parse(config["address"]).host, "127.0.0.1"} - set(names):
+        hosts = {NodeAddress.parse(config["address"]).host.lower(), "127.0.0.1"} - set(map(str.lower, names))
+        if missing := hosts | {config["node"]} - set(names):
             raise CtlError(f"{certificate} is not valid for {', '.join(sorted(missing))}", Exit.REFUSED)
-        patterns = config["tls"].get("node_names", ())
+        patterns = split_list(config["tls"].get("node_names", ()))
         if _NODE.uri not in names and not any(fnmatchcase(name, one) for name in names for one in patterns):
             raise CtlError(
                 f"{certificate} does not have the role node: add the alternative name URI:{_NODE.uri} to "
@@ -433,7 +441,7 @@ class NodeFiles:
 
 def _read(file: Path) -> Config:
     try:
-        return tomlkit.parse(file.read_text(encoding="utf-8"))
+        return tomlkit.parse(read_text(file))
     except TOMLKitError as error:
         raise CtlError(f"{file}: {error}", Exit.USAGE) from None
 

@@ -9,13 +9,14 @@ from services.shared.runtime.config.nodes import (
     DEFAULT_BASE_PORT,
     NodeAddress,
 )
+from services.shared.runtime.config.values import split_list
 
 DEFAULT_NODES: Final = f"127.0.0.1:{DEFAULT_BASE_PORT}"
 
 
 def parse_nodes(text: str) -> tuple[NodeAddress, ...]:
     """Parse a comma-separated list of nodes, without duplicates, in order, or raise `ValueError`."""
-    nodes = tuple(dict.fromkeys(NodeAddress.parse(part) for part in text.split(",") if part.strip()))
+    nodes = tuple(dict.fromkeys(map(NodeAddress.parse, split_list(text))))
     if not nodes:
         raise ValueError("no node specified; use host[:base_port][,host[:base_port]...]")
     return nodes

@@ -26,6 +26,7 @@ from services.ctl.output import OutputFormat, json_line
 from services.ctl.render import Renderer
 from services.ctl.text import Line, wrapped
 from services.shared.runtime.config.nodes import NodeAddress
+from services.shared.runtime.config.values import split_list
 
 if TYPE_CHECKING:
     from services.ctl.settings import CtlSettings
@@ -191,6 +192,10 @@ def command(
 
         @functools.wraps(function)
         def run(**given: Any) -> None:
+            for option, value in given.items():
+                # Commas separate every list, except the words of a command that is passed on.
+                if isinstance(value, list) and value and isinstance(value[0], str) and option != "words":
+                    given[option] = split_list(value) or value
             group_values = {
                 name: group.of(**{option: given[option] for option in options[name]}) for name, group in groups.items()
             }

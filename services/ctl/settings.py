@@ -21,18 +21,25 @@ class CtlSettings(ServiceSettings):
     token_file: Path | None = None
     """File with it, instead."""
 
-    @field_validator("token_file")
+    @field_validator("token", "token_file")
     @classmethod
-    def _file_has_a_token(cls, path: Path | None) -> Path | None:
-        if path is not None:
-            try:
-                read_secret(path)
-            except OSError as error:
-                raise ValueError(f"{path} cannot be read: {error.strerror}") from None
-        return path
+    def _check_token(cls, value: SecretStr | Path | None) -> SecretStr | Path | None:
+        try:
+            token = _read_token(value)
+        except OSError as error:
+            raise ValueError(f"{value} cannot be read: {error.strerror}") from None
+        if not token.isascii() or not token.isprintable():
+            raise ValueError("has more than a token, such as a second line")
+        return value
 
     def token_for(self, endpoint: str) -> str:
         """Return the token for an endpoint; empty if others could read it on the network."""
         if not self.tls_enabled and not is_loopback(endpoint):
             return ""
-        return self.token.get_secret_value() or ("" if self.token_file is None else read_secret(self.token_file))
+        return _read_token(self.token) or _read_token(self.token_file)
+
+
+def _read_token(source: SecretStr | Path | None) -> str:
+    if isinstance(source, SecretStr):  # A variable that was filled from a file has its mark and its line break.
+        return source.get_secret_value().removeprefix("\ufeff").strip()
+    return "" if source is None else read_secret(source).strip()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import re
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -16,7 +15,7 @@ from primacy.discovery.v1 import discovery_pb2_grpc
 from services.discovery.app import DiscoveryApp, HistoryQueries
 from services.discovery.core.clusters.classification import LAG, Classifiers, split_label_queries
 from services.discovery.core.model import StoredTopology
-from services.discovery.core.scheduling.frontier import IgnoreFilters, parse_allowed
+from services.discovery.core.scheduling.frontier import IgnoreFilters
 from services.discovery.core.topology.naming import Naming
 from services.discovery.group_stream import follow_consensus
 from services.discovery.inspection import Inspector
@@ -26,6 +25,7 @@ from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
 from services.discovery.settings import DiscoverySettings
 from services.shared.runtime.clock import until_tick_s
 from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.patterns import as_python_regex, compile_host_regex, parse_allowed
 from services.shared.runtime.rpc.assembly import Api, OpenChannel, SetServing
 from services.shared.runtime.rpc.peers import Peers
 from services.shared.runtime.rpc.timestamps import ClockInterceptor, steady_channels
@@ -91,7 +91,9 @@ class DiscoveryService:
 def classifiers(settings: DiscoverySettings) -> Classifiers:
     """Return the queries and patterns that classify instances."""
     queries = {**split_label_queries(settings.labels_query), LAG: settings.lag_query}
-    return Classifiers({name: query for name, query in queries.items() if query}, re.compile(settings.host_pattern))
+    return Classifiers(
+        {name: query for name, query in queries.items() if query}, compile_host_regex(settings.host_pattern)
+    )
 
 
 def filters(settings: DiscoverySettings, is_genuine: Callable[[InstanceKey], bool] | None) -> IgnoreFilters:
@@ -99,9 +101,9 @@ def filters(settings: DiscoverySettings, is_genuine: Callable[[InstanceKey], boo
     return IgnoreFilters(
         allowed=tuple(map(parse_allowed, settings.allow_instances)),
         is_genuine=is_genuine,
-        instances=tuple(map(re.compile, settings.ignore_instances)),
-        replicas=tuple(map(re.compile, settings.ignore_replicas)),
-        accounts=tuple(map(re.compile, settings.ignore_accounts)),
+        instances=settings.ignore_instances,
+        replicas=settings.ignore_replicas,
+        accounts=tuple(map(as_python_regex, settings.ignore_accounts)),
     )
 
 

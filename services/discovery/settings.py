@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Annotated, ClassVar
 
-from pydantic import AfterValidator
+from pydantic import AfterValidator, BeforeValidator
 from pydantic_settings import SettingsConfigDict
 
 from services.discovery.core.clusters.classification import PATTERN_LABELS
@@ -19,7 +19,9 @@ from services.shared.mysql.access import MysqlAccess
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.config.configuration import Internal
 from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.patterns import compile_host_regex, parse_allowed, parse_host_patterns
 from services.shared.runtime.config.settings import (
+    COMMAS,
     Duration,
     HostPort,
     OptionalHostPort,
@@ -28,21 +30,24 @@ from services.shared.runtime.config.settings import (
     local_endpoint,
     metrics_listener,
 )
+from services.shared.runtime.config.values import parse_servers
 from services.shared.topology.key import InstanceKey
 
 
 def _check_pattern(text: str) -> str:
-    try:
-        re.compile(text)
-    except re.error as error:
-        raise ValueError(f"is not a regular expression: {error}") from None
+    compile_host_regex(text)
     return text
 
 
 def _check_groups(text: str) -> str:
-    groups = re.compile(text).groupindex.keys()
+    groups = compile_host_regex(text).groupindex.keys()
     if text and not (groups and groups <= set(PATTERN_LABELS)):
         raise ValueError(f"needs groups such as (?P<data_center>...), named only {', '.join(PATTERN_LABELS)}")
+    return text
+
+
+def _check_allowed(text: str) -> str:
+    parse_allowed(text)
     return text
 
 
@@ -64,7 +69,8 @@ def _check_table(text: str) -> str:
 
 
 Pattern = Annotated[str, AfterValidator(_check_pattern)]
-HostPattern = Annotated[Pattern, AfterValidator(_check_groups)]
+HostPattern = Annotated[str, AfterValidator(_check_groups)]
+HostPatterns = Annotated[tuple[str, ...], BeforeValidator(parse_host_patterns)]
 Query = Annotated[str, AfterValidator(_check_query)]
 Queries = Annotated[str, AfterValidator(_check_queries)]
 Table = Annotated[str, AfterValidator(_check_table)]
@@ -75,19 +81,19 @@ class DiscoverySettings(MysqlAccess):
 
     model_config = SettingsConfigDict(frozen=True, extra="forbid", env_prefix="PRIMACY_DISCOVERY_")
 
-    seeds: tuple[HostPort, ...] = ()
-    """Servers from which discovery starts, each as `host:port`. One per topology is enough if its
+    seeds: Annotated[tuple[str, ...], BeforeValidator(parse_servers)] = ()
+    """Servers from which discovery starts, each as `host` or `host:port`. One per topology is enough if its
     replicas are added automatically, see `allow_instances`."""
-    allow_instances: tuple[str, ...] = ()
+    allow_instances: Annotated[tuple[Annotated[str, AfterValidator(_check_allowed)], ...], COMMAS] = ()
     """Networks (`10.1.0.0/16`) and patterns for host names (`*.db.example.org`). Other endpoints that a
     server reports are shown as refused until `primacy discover` adds them. Empty: replicas are added only if their
     certificates are verified or they run on the host of this node. `["*"]`: always. An added server can obtain the
     passwords of primacy's accounts."""
-    ignore_instances: tuple[Pattern, ...] = ()
-    """Regular expressions for `host:port`; matching servers are never probed."""
-    ignore_replicas: tuple[Pattern, ...] = ()
-    """Regular expressions for `host:port`; matching replicas that a source reports are ignored."""
-    ignore_accounts: tuple[Pattern, ...] = ()
+    ignore_instances: HostPatterns = ()
+    """Addresses, networks, or regular expressions for `host:port`; matching servers are never probed."""
+    ignore_replicas: HostPatterns = ()
+    """Addresses, networks, or regular expressions for `host:port`; matching replicas of a source are ignored."""
+    ignore_accounts: Annotated[tuple[Pattern, ...], COMMAS] = ()
     """Regular expressions for replication accounts of tools that read binary logs and are not servers."""
     name_method: NameMethod = NameMethod.NONE
     """How the canonical name of a host is determined: `none` (the name as given), `cname` or `ip` (from DNS)."""

@@ -23,6 +23,7 @@ from services.gateway import wrong_tokens
 from services.gateway.http import JSON, MAX_OF_VIEWER, Receive, Request, Response, read_body
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.config.values import read_text
 from services.shared.runtime.rpc.status import parse_error
 from services.shared.runtime.security.certificates import AGENT, ROUTER, NodeKeys, PublicKey, key_id, signer_record
 from services.shared.runtime.security.enrollment import KEY_REFUSED, Enrollment, EnrollmentRequest, secret_digest
@@ -120,7 +121,7 @@ class Enrollments:
             return Enrollment(chain), {"certificate": signer.record(chain)}
         if self._config_file is None:
             raise ValueError("it has no primacy.toml")
-        config = self._config_file.read_text(encoding="utf-8")
+        config = read_text(self._config_file)
         files = {name: (self._config_file.parent / name).read_bytes() for name in _shared_files(config)}
         if signer is None:
             return Enrollment(b"", config, files), {}

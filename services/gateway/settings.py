@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, ClassVar, Self
+from typing import Annotated, Any, ClassVar, Self
 
 from pydantic import model_validator
 from pydantic_settings import SettingsConfigDict
@@ -13,6 +13,7 @@ from pydantic_settings import SettingsConfigDict
 from services.shared.runtime.config.configuration import Internal
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.settings import (
+    COMMAS,
     HostPort,
     ServiceSettings,
     derived,
@@ -32,10 +33,10 @@ class GatewaySettings(ServiceSettings):
 
     model_config = SettingsConfigDict(env_prefix="PRIMACY_GATEWAY_")
 
-    hosts: tuple[str, ...] = ()
+    hosts: Annotated[tuple[str, ...], COMMAS] = ()
     """Host names with a dot that requests without TLS may address, such as `["db1.example.com"]`.
     Addresses and names without a dot are always accepted. Another name may belong to a page that attacks this host."""
-    trusted_proxies: tuple[str, ...] = ()
+    trusted_proxies: Annotated[tuple[str, ...], COMMAS] = ()
     """Identities of proxies that authenticate people: `["cert:proxy"]`, or `["unix:www-data"]` on
     loopback. Their header `X-Forwarded-User` names the person who makes a request."""
     console_cert_file: Path | None = None

@@ -129,7 +129,7 @@ def store_access(settings: RecoverySettings) -> StoreAccess:
     return StoreAccess(
         settings.key_value_timeout,
         settings.key_value_ca_file,
-        read_setting_file(settings.consul_token_file, "", str),
+        read_setting_file(settings.consul_token_file, "", str.strip),
         StoreAccount(settings.etcd_user, read_setting_file(settings.etcd_password_file, "", str)),
         StoreAccount(settings.zookeeper_user, read_setting_file(settings.zookeeper_password_file, "", str)),
         (certificate, key) if certificate and key else None,

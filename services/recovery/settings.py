@@ -20,6 +20,7 @@ from services.shared.registry.policy import Mode
 from services.shared.runtime.config.configuration import Internal
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.settings import (
+    COMMAS,
     Duration,
     HostPort,
     OptionalHostPort,
@@ -58,7 +59,7 @@ class RecoverySettings(MysqlAccess):
     policy: Mode = Mode.ACT
     """`observe` and `advise`: never change a server, not even on request. `act`: recover automatically and on request,
     if the cluster's policy also allows it. A policy can restrict this setting, never extend it."""
-    managed_accounts: tuple[str, ...] = ()
+    managed_accounts: Annotated[tuple[str, ...], COMMAS] = ()
     """Users among those of `[mysql]` that the leader creates for the address of each new node or server. `primacy init`
     lists those that it creates without `--account-host`."""
     apply_timeout: PositiveDuration = DEFAULT_APPLY_TIMEOUT
@@ -97,11 +98,11 @@ class RecoverySettings(MysqlAccess):
     zookeeper_password_file: Path | None = None
     """File with the password of `zookeeper_user`."""
 
-    proxysql_servers: tuple[HostPort, ...] = ()
+    proxysql_servers: Annotated[tuple[HostPort, ...], COMMAS] = ()
     """Admin interfaces of ProxySQL servers, each as `host:port`."""
-    proxysql_hostgroups: Annotated[tuple[Hostgroups, ...], AfterValidator(require_distinct)] = ()
+    proxysql_hostgroups: Annotated[tuple[Hostgroups, ...], COMMAS, AfterValidator(require_distinct)] = ()
     """The writer hostgroup of each cluster in them, and its reader hostgroup if it has one: `["shop=10/20"]`."""
-    proxysql_addresses: tuple[Address, ...] = ()
+    proxysql_addresses: Annotated[tuple[Address, ...], COMMAS] = ()
     """The address of each server that ProxySQL reaches through another network: `["db1:3306=10.0.5.1:3306"]`."""
     proxysql_user: str = "admin"
     """User of the admin interfaces."""

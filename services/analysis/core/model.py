@@ -6,7 +6,6 @@ observes.
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
@@ -17,6 +16,7 @@ from services.analysis.core.kinds import Notice, Severity, StructureWarning
 from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.shared.registry.observers import Observation
 from services.shared.registry.policy import Policy
+from services.shared.runtime.config.patterns import matches_host
 from services.shared.topology.channel import REASONABLE_LAG, BinlogPosition
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -105,9 +105,9 @@ class AnalysisLimits:
         """How long a binary log position must be unchanged to count as stale."""
         return self.locked_semi_sync or self.lag
 
-    def ignoring(self, host: str) -> str | None:
-        """Return the filter that matches a host name, or None; the port and upper or lower case do not matter."""
-        return next((pattern for pattern in self.ignored_hosts if re.search(pattern, host, re.IGNORECASE)), None)
+    def ignoring(self, key: InstanceKey) -> str | None:
+        """Return the filter that matches a server, or None. Only a filter with a colon sees the port."""
+        return next((pattern for pattern in self.ignored_hosts if matches_host(pattern, key, with_port=False)), None)
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,7 +62,7 @@ def check_cluster(view: ClusterView) -> tuple[Notice, ...]:
 
 def reported_notices(view: ClusterView, limits: AnalysisLimits) -> list[Notice]:
     """Return the notices of a cluster, except those about servers that are ignored."""
-    hidden = {server.key for server in view.in_order() if limits.ignoring(server.key.host)}
+    hidden = {server.key for server in view.in_order() if limits.ignoring(server.key)}
     return [notice for notice in check_cluster(view) if notice.instance not in hidden] if view.instances else []
 
 
@@ -84,7 +84,7 @@ def _acceptance(instance: Instance, limits: AnalysisLimits, now: datetime) -> st
     """Return how an operator has accepted the problems of a server; empty = not at all."""
     if instance.downtime is not None and _is_in_downtime(instance, now):
         return f"{instance.key} is in downtime: {instance.downtime.reason}"
-    pattern = limits.ignoring(instance.key.host)
+    pattern = limits.ignoring(instance.key)
     return "" if pattern is None else f"{instance.key} is ignored by the filter {pattern!r}"
 
 

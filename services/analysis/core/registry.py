@@ -7,7 +7,6 @@ every node. An invalid value is ignored and reported.
 from __future__ import annotations
 
 import enum
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -105,7 +104,7 @@ def limits_under(settings: Mapping[str, pb.Setting], own: AnalysisLimits) -> tup
             continue
         try:
             changes[field] = KNOWN[name](settings[name].value)
-        except (ValueError, re.error) as error:
+        except ValueError as error:
             problems.append(f"{name}: {error}")
     return replace(own, **changes), tuple(problems)
 

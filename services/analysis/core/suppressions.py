@@ -34,7 +34,7 @@ class RuleResult:
 def why_omitted(result: RuleResult) -> Iterator[Suppression]:
     """Yield the reasons for which there is no finding."""
     facts = result.instance_facts
-    if (pattern := facts.limits.ignoring(facts.instance.host)) is not None:
+    if (pattern := facts.limits.ignoring(facts.instance)) is not None:
         advice = by_hand("remove the filter from the setting recovery_ignore_hostname_filters")
         yield _suppression("ignored_host", f"the filter {pattern!r} matches its host name", advice)
     # With replicas, a replaced primary stays a finding: they need a new source.

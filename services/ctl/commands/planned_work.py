@@ -7,7 +7,6 @@ import hashlib
 import shlex
 import sys
 from collections.abc import Sequence
-from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -34,6 +33,7 @@ from services.ctl.prompt import can_ask
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import dim, good, line, strong
 from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.config.values import parse_time
 from services.shared.runtime.system import new_uuid
 
 _MAX_CALL_S: Final = 10
@@ -345,9 +345,9 @@ async def set_drill(
         cluster=cluster, weekly=weekly, successor=successor and parse_endpoint(successor), owner=requester()
     )
     try:
-        request.begin_time.FromDatetime(datetime.fromisoformat(at).astimezone())
-    except (ValueError, OverflowError):
-        raise CtlError(f"--at {at!r} is not a time such as 2027-01-05T03:00Z", Exit.USAGE) from None
+        request.begin_time.FromDatetime(parse_time(at))
+    except ValueError as error:
+        raise CtlError(f"--at {error}", Exit.USAGE) from None
     await _Work(session).complete(request)
 
 

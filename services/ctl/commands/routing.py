@@ -118,10 +118,12 @@ class RouterOptions(OptionGroup):
         ] = USER,
     ) -> RouterOptions:
         parse_seconds(max_lag)
-        _check_endpoint(listen)
+        _check_endpoint(listen.replace("*", "0"))  # HAProxy's word for all interfaces.
         return cls(clusters, listen, relay_port, max_lag, site, state_file, user)
 
     def configuration(self, gateways: Gateways, clusters: Sequence[RoutedCluster]) -> str:
+        if repeated := [cluster.name for cluster in clusters if clusters.count(cluster) > 1]:
+            raise CtlError(f"the cluster {repeated[0]} is named twice", Exit.USAGE)
         return configuration(gateways, clusters, self.listen, self.max_lag, self.state_file, self.site, self.user)
 
 

@@ -43,7 +43,14 @@ from services.ctl.views.access import SHOWN_DIGITS
 from services.ctl.views.registry import DEFAULT_DURABILITY_LINES
 from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.config.settings import load_settings
-from services.shared.runtime.config.values import CONFIG_FILE, CONFIG_VARIABLE, config_path_to_write, is_loopback
+from services.shared.runtime.config.values import (
+    CONFIG_FILE,
+    CONFIG_VARIABLE,
+    config_path_to_write,
+    is_loopback,
+    parse_servers,
+    split_list,
+)
 from services.shared.runtime.own_address import address_towards
 from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.security.certificates import AGENT, ROUTER, NodeKeys, names_in
@@ -185,7 +192,7 @@ def init(
     the agent. What primacy.toml already contains is kept, such as the certificates of your own PKI. When it is
     repeated, it completes what is missing, and prints new tokens.
     """
-    seeds = [parse_endpoint(part) for text in seed for part in text.split(",")]
+    seeds = list(map(parse_endpoint, seed))
     if names_instance(cluster):
         raise CtlError(f"--cluster: {cluster} names a server; give a name such as shop", Exit.USAGE)
     if shared_backend == "-" and not (shared_backend := sys.stdin.readline().strip()):
@@ -299,7 +306,7 @@ async def _add_agent(
     if plan is None:
         return None
     with file_errors():
-        seeds = NodeFiles.of(files.data_dir).config.get("discovery", {}).get("seeds", ())
+        seeds = parse_servers(NodeFiles.of(files.data_dir).config.get("discovery", {}).get("seeds", ()))
         hosts, servers = plan.hosts_and_servers(await known_endpoints(suite, seeds), node, configured_servers())
         token, _ = await _invite(suite, "agent", _TOKEN_LIFETIME, ",".join(hosts), str(AGENT))
         lines, agent = await asyncio.to_thread(
@@ -482,7 +489,7 @@ async def invite(
     if user:
         kind, name, place = "login", user, f"as {user}"
     elif agent:
-        hosts = [_parse_host(host) for host in agent.split(",")]
+        hosts = [_parse_host(host) for host in split_list(agent) or [agent]]
         kind, name, grant, place = "agent", ",".join(hosts), str(AGENT), f"as root on {hosts[0]}"
     elif router:
         kind, name, grant, place = "router", router, str(ROUTER), f"as root on {router}"

@@ -38,8 +38,7 @@ async def verify(
     """
     if cancel and tables:
         raise CtlError("--cancel takes no --tables", Exit.USAGE)
-    patterns = [name.strip() for names in tables or () for name in names.split(",")]
-    request = pb.VerifyRequest(cluster=target, tables=patterns, cancel=cancel, owner=requester())
+    request = pb.VerifyRequest(cluster=target, tables=tables, cancel=cancel, owner=requester())
     with continues("the verification continues: repeat the command to follow it, or add --cancel"):
         response = await _follow(session, request)
     if not response.verifications and not cancel:

@@ -20,6 +20,7 @@ from typing import Final
 
 from services.ctl.failure import CtlError, Exit
 from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, RAFT_OFFSET, NodeAddress, Service
+from services.shared.runtime.config.values import read_secret
 
 HOST: Final = "127.0.0.1"
 PORT_STEP: Final = 10
@@ -266,6 +267,6 @@ def check_password_file(option: str, path: Path | None) -> None:
     if path is None:
         return
     try:
-        path.read_bytes()
+        read_secret(path)
     except OSError as error:
         raise CtlError(f"{option} {path}: {error.strerror}", Exit.USAGE) from None

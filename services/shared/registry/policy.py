@@ -7,8 +7,6 @@ the option of `primacy policy set` and the output follow from these.
 from __future__ import annotations
 
 import enum
-import ipaddress
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
@@ -21,7 +19,8 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from services.shared.group_version import GroupVersion
 from services.shared.mapping import mapping
 from services.shared.registry.items import Registry, Scope, author, scopes_of
-from services.shared.runtime.config.values import size_text
+from services.shared.runtime.config.patterns import matches_host, parse_host_patterns
+from services.shared.runtime.config.values import exact_duration_text, exact_size_text, split_list
 from services.shared.topology.key import InstanceKey
 
 
@@ -114,7 +113,7 @@ class Policy:
     prevent_cross_region: bool = _field(False, "Never promote a replica in another region.")
     fail_promotion_on_lag: timedelta | None = _field(None, "Never promote a replica with this lag or more.")
     fail_promotion_if_applier_behind: bool = _field(False, "No failover to a replica with a backlog.")
-    promotion_ignore_hosts: tuple[str, ...] = _field((), "Never promote these: an address or a regular expression.")
+    promotion_ignore_hosts: tuple[str, ...] = _field((), "Never promote these: addresses, networks or expressions.")
     lower_replica_version_allowed: bool = _field(False, "Allow a source of a higher series, as 8.4 for 8.0.")
     verify_replication_filters: bool = _field(False, "Refuse a source with filters for a replica without any.")
     co_primary_must_promote_other: bool = _field(True, "Of two co-primaries, promote the other one or none.")
@@ -185,7 +184,7 @@ class Policy:
 
     def ignores(self, key: InstanceKey) -> str:
         """Return the item of `promotion_ignore_hosts` that matches an instance; empty if none does."""
-        return next((item for item in self.promotion_ignore_hosts if _matches(item, key)), "")
+        return next((item for item in self.promotion_ignore_hosts if matches_host(item, key)), "")
 
     def scope_of(self, name: str) -> Scope | None:
         """Return the scope whose policy sets a field; None if it has its default."""
@@ -346,11 +345,10 @@ def invalid_fields(stored: pb.Policy) -> Iterator[tuple[str, str]]:
         yield "min_observers", f"is not between 1 and {_MAX_OBSERVERS}"
     for pattern in stored.promotion_ignore_hosts:
         try:
-            re.compile(pattern)
-        except (re.error, OverflowError, RecursionError) as error:
-            yield "promotion_ignore_hosts", f"{pattern!r} is neither an address nor a regular expression: {error}"
-        if not pattern:
-            yield "promotion_ignore_hosts", "an empty pattern excludes every host"
+            if not parse_host_patterns([pattern]):
+                yield "promotion_ignore_hosts", "has an empty pattern"
+        except ValueError as error:
+            yield "promotion_ignore_hosts", str(error)
 
 
 def option_name(name: str) -> str:
@@ -360,7 +358,7 @@ def option_name(name: str) -> str:
 
 def field_text(name: str, value: object) -> str:
     """Return the value of a field as text; unlike `value_text`, also a size with its unit."""
-    return size_text(value) if name in SIZES and isinstance(value, int) and value else value_text(value)
+    return exact_size_text(value) if name in SIZES and isinstance(value, int) and value else value_text(value)
 
 
 def value_text(value: object) -> str:
@@ -373,25 +371,15 @@ def value_text(value: object) -> str:
         case enum.Enum():
             return value.name.lower().replace("_", "-")
         case tuple():
-            return " ".join(value)
+            return ",".join(value)
         case timedelta():
-            seconds = value.total_seconds()
-            units = ((86_400, "d"), (3600, "h"), (60, "min"))
-            whole = (f"{seconds / size:g} {unit}" for size, unit in units if seconds and seconds % size == 0)
-            return next(whole, f"{seconds:g} s")
+            return exact_duration_text(value)
         case _:
             return str(value)
 
 
 def matches_table(database: str, table: str, patterns: Iterable[str]) -> bool:
     """Return whether a pattern such as `logs.*` names a table. One without a dot names a table of any database."""
-    names = ((f"{database}.{table}" if "." in pattern else table, pattern) for pattern in patterns)
+    listed = (pattern for text in patterns for pattern in (text, *split_list([text])))
+    names = ((f"{database}.{table}" if "." in pattern else table, pattern) for pattern in listed)
     return any(name == pattern or fnmatchcase(name, pattern) for name, pattern in names)
-
-
-def _matches(item: str, key: InstanceKey) -> bool:
-    try:
-        ipaddress.ip_address(item)
-    except ValueError:
-        return re.search(item, str(key)) is not None
-    return item == key.host

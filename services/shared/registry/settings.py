@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final
 
-from services.shared.runtime.config.values import parse_duration
+from services.shared.runtime.config.patterns import compile_host_regex, parse_host_patterns
+from services.shared.runtime.config.values import parse_duration, split_list
 
 ANALYSIS: Final = "analysis."
 """Prefix of the limits of analysis."""
 AUDIT_KEEP: Final = "audit.keep"
 """How long the group keeps records of the audit log; at least a day, so that a call that shortens it stays recorded."""
 DEFAULT_AUDIT_KEEP: Final = timedelta(days=90)
-_MAX_KEPT: Final = timedelta(days=3650)
 MAX_LAG: Final = timedelta(days=1)
 """A replica that lags more than a day counts as lagging in any case."""
 
@@ -50,42 +50,41 @@ def _switch(text: str) -> bool:
     return words[text.lower()]
 
 
-def _span(text: str) -> timedelta:
-    span = parse_duration(text)
-    if not timedelta() < span <= MAX_LAG:
-        raise ValueError(f"{text!r} is not above 0s and at most 1d")
-    return span
+def _span_between(shortest: str, longest: str) -> Callable[[str], timedelta]:
+    def parse(text: str) -> timedelta:
+        if not parse_duration(shortest) <= (span := parse_duration(text)) <= parse_duration(longest):
+            raise ValueError(f"{text!r} is not between {shortest} and {longest}")
+        return span
+
+    return parse
 
 
-def _keep(text: str) -> timedelta:
-    span = parse_duration(text)
-    if not timedelta(days=1) <= span <= _MAX_KEPT:
-        raise ValueError(f"{text!r} is not between 1d and {_MAX_KEPT.days}d")
-    return span
+_span: Final = _span_between("1us", f"{MAX_LAG.days}d")
 
 
 def _patterns(text: str) -> tuple[str, ...]:
-    patterns = json.loads(text)
-    if not isinstance(patterns, list) or not all(isinstance(pattern, str) for pattern in patterns):
+    """Parse a list in JSON, or one with commas. `setting_refusal` checks more, which a stored value need not meet."""
+    patterns = json.loads(text) if re.match(r'\s*\[\s*["\]]', text) else split_list(text)
+    if not all(isinstance(pattern, str) for pattern in patterns):
         raise ValueError(f"{text!r} is not a JSON list of regular expressions")
     for pattern in patterns:
-        re.compile(pattern)
+        compile_host_regex(pattern)
     return tuple(patterns)
 
 
 KNOWN: Final[Mapping[str, Callable[[str], Any]]] = {
     "recoveries": _one_of("on", "off"),
     "brake.recoveries": _matching(
-        r"\d{1,4}|([1-9]\d?|100)%", "a number of recoveries, 0 for no limit, or a share of the clusters such as 40%"
+        r"\d{1,4}|(\d\d?|100)%", "a number of recoveries, 0 for no limit, or a share of the clusters such as 40%"
     ),
-    "brake.period": _matching(r"[1-9]\d{0,7}[smhd]", "a duration with a unit, such as 10m"),
-    AUDIT_KEEP: _keep,
+    "brake.period": _span_between("1s", "99999999d"),
+    AUDIT_KEEP: _span_between("1d", "3650d"),
     f"{ANALYSIS}reasonable_replication_lag": _span,
     f"{ANALYSIS}reasonable_locked_semi_sync": _span,
     f"{ANALYSIS}reduce_analysis_count": _switch,
     f"{ANALYSIS}recovery_ignore_hostname_filters": _patterns,
 }
-"""Parser of each setting; raises `ValueError` or `re.error` for an invalid value."""
+"""Parser of each setting; raises `ValueError` for an invalid value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +103,9 @@ def setting_refusal(name: str, value: str) -> SettingRefusal | None:
         hint = f"did you mean {nearest[0]}" if nearest else f"known settings: {', '.join(KNOWN)}"
         return SettingRefusal(about_name=True, reason=f"unknown setting {name!r}; {hint}")
     try:
-        parse(value)
-    except (ValueError, re.error) as error:
+        parsed = parse(value)
+        if parse is _patterns:
+            parse_host_patterns(parsed)
+    except ValueError as error:
         return SettingRefusal(about_name=False, reason=f"is invalid for {name}: {error}")
     return None

@@ -46,12 +46,7 @@ class InstanceKey(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse `host`, `host:port` or `[ipv6]:port`, or raise `ValueError`; the default port is 3306."""
-        host, port = split_endpoint(text.strip())
-        if host_fault(host):
-            raise ValueError(f"{text!r} is not host:port")
-        if not port.isascii() or not port.isdigit() or not 1 <= int(port) <= 65535:
-            raise ValueError(f"{text!r} has no port between 1 and 65535")
-        return cls.of(host, int(port))
+        return cls.of(*parse_endpoint(text, DEFAULT_PORT))
 
     @property
     def place(self) -> tuple[str, int]:
@@ -118,12 +113,28 @@ def _address(text: str) -> str | None:
         return None
 
 
-def split_endpoint(text: str) -> tuple[str, str]:
-    """Return the host and the port of an endpoint, without checking them; the default port is 3306."""
+def parse_endpoint(text: str, default_port: int | None = None, ports: range = range(1, 65_536)) -> tuple[str, int]:
+    """Return the host and the port of `host:port` or `[ipv6]:port`, or raise `ValueError`.
+
+    Args:
+        default_port: The port of a host alone; None = a port is required.
+    """
+    if "@" in text:  # Not quoted, because it may have a password.
+        raise ValueError("is not host:port: it must have no user or password")
+    host, port = split_endpoint(text.strip(), str(default_port or ""))
+    if host_fault(host):
+        raise ValueError(f"{text!r} is not host:port")
+    if not port.isascii() or not port.isdigit() or int(port) not in ports:
+        raise ValueError(f"{text!r} is not host:port with a port between {ports[0]} and {ports[-1]}")
+    return host, int(port)
+
+
+def split_endpoint(text: str, default_port: str = str(DEFAULT_PORT)) -> tuple[str, str]:
+    """Return the host and the port of an endpoint, without checking them."""
     if text.startswith("["):
         host, _, rest = text[1:].partition("]")
-        return host, rest.removeprefix(":") or str(DEFAULT_PORT)
+        return host, rest.removeprefix(":") or default_port
     if text.count(":") > 1:  # An IPv6 address without brackets has no port.
-        return text, str(DEFAULT_PORT)
+        return text, default_port
     host, separator, port = text.partition(":")
-    return host, port if separator else str(DEFAULT_PORT)
+    return host, port if separator else default_port

@@ -147,7 +147,7 @@ def test_check_names_each_mistake_once_with_its_line(tmp_path: Path, capsys: pyt
         password_file = "missing"
         [discovery]
         poll = 5
-        allow_instances = "10.0.0.0/8"
+        allow_instances = 10
         [[consensus.members]]
         member_id = 1
         name = "node1"
@@ -174,7 +174,7 @@ def test_check_names_each_mistake_once_with_its_line(tmp_path: Path, capsys: pyt
         pytest.param('node = "a"\nsite = dc1', "primacy.toml:2: not valid TOML", id="syntax"),
         pytest.param('node = "a"\naddress = "10.1.0.1"', "primacy.toml:2: address: 0.0.0.0:14051 is", id="no TLS"),
         pytest.param('node = "a"\naddress = "a b"', "primacy.toml:2: address: 'a b' is not", id="address"),
-        pytest.param('[tls]\nca_file = "primacy.toml"', "primacy.toml:2: set all of", id="rule about several"),
+        pytest.param('[tls]\nca_file = "."', "primacy.toml:2: set all of", id="rule about several"),
         pytest.param('[consensus]\nheartbeat = "1s"', "primacy.toml:2: consensus.heartbeat: unknown", id="constant"),
         pytest.param(
             '[[hooks.fence]]\nname = "a"\ntimeout = 5', "primacy.toml:3: hooks.fence.0.timeout: 5 is not", id="hook"

@@ -21,9 +21,9 @@ def test_node_is_parsed(text: str, node: NodeAddress) -> None:
     assert NodeAddress.parse(text) == node
 
 
-@pytest.mark.parametrize("text", ["", ":1", "a b", "a/b", "db1:", "db1:x", "db1:0", "db1:65533", "::1"])
+@pytest.mark.parametrize("text", ["", ":1", "a b", "a/b", "db1:", "db1:x", "db1:0", "db1:65533", "a:b:1"])
 def test_malformed_node_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="base"):
+    with pytest.raises(ValueError, match="host:port"):
         NodeAddress.parse(text)
 
 

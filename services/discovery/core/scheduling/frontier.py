@@ -16,13 +16,13 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from itertools import filterfalse
 from typing import Final
 
 from services.discovery.core.model import EndpointIgnored, ProbeFailure
 from services.discovery.core.probes.replica_reports import is_reported_as
 from services.discovery.core.topology.topology import Topology
+from services.shared.runtime.config.patterns import Network, is_within, matches_host
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, ReportedReplica, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
@@ -124,8 +124,6 @@ class ForgottenEndpoints:
 
 
 _IGNORED_BY_ACCOUNT: Final = "ignored by ignore_accounts"
-Patterns = tuple[re.Pattern[str], ...]
-Network = IPv4Network | IPv6Network
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,13 +141,13 @@ class IgnoreFilters:
 
     allowed: tuple[Network | str, ...] = ()
     is_genuine: Callable[[InstanceKey], bool] | None = None
-    instances: Patterns = ()
-    replicas: Patterns = ()
-    accounts: Patterns = ()
+    instances: tuple[str, ...] = ()
+    replicas: tuple[str, ...] = ()
+    accounts: tuple[str, ...] = ()
 
     def why_ignored(self, key: InstanceKey) -> str:
         """Return a refusal if `ignore_instances` matches an endpoint, which is then never probed."""
-        return _describe_first_match(self.instances, str(key), "ignored by ignore_instances")
+        return _describe_first_match(self.instances, key, "ignored by ignore_instances")
 
     def why_report_ignored(self, key: InstanceKey, reporter: Instance) -> str:
         """Return a refusal if the allow list or an ignore pattern rules out a reported endpoint."""
@@ -159,7 +157,7 @@ class IgnoreFilters:
             return f"not in allow_instances, and reported by {reporter.key}: `primacy discover {key}` adds it"
         if key in reporter.sources:
             return ""
-        return _describe_first_match(self.replicas, str(key), "ignored by ignore_replicas")
+        return _describe_first_match(self.replicas, key, "ignored by ignore_replicas")
 
     def is_excluded(self, key: InstanceKey, reporter: Instance) -> bool:
         """Return whether an ignore pattern matches a reported endpoint.
@@ -167,36 +165,23 @@ class IgnoreFilters:
         An address that is merely missing from the allow list does not count as excluded.
         """
         patterns = (*self.instances, *(() if key in reporter.sources else self.replicas))
-        return any(pattern.search(str(key)) for pattern in patterns)
+        return any(matches_host(pattern, key) for pattern in patterns)
 
     def why_account_ignored(self, probed: Instance) -> str:
         """Return a refusal if the replication user of a probed replica matches `ignore_accounts`."""
         users = (channel.settings.user for channel in probed.channels if channel.settings is not None)
-        reasons = (_describe_first_match(self.accounts, user, _IGNORED_BY_ACCOUNT) for user in users)
-        return next((reason for reason in reasons if reason), "")
+        matches = (
+            f"{pattern!r} matches {user}" for user in users for pattern in self.accounts if re.search(pattern, user)
+        )
+        return next((f"{_IGNORED_BY_ACCOUNT}: {match}" for match in matches), "")
 
 
-def _describe_first_match(patterns: Patterns, text: str, prefix: str) -> str:
-    matching = next((pattern for pattern in patterns if pattern.search(text)), None)
-    return "" if matching is None else f"{prefix}: {matching.pattern!r} matches {text}"
-
-
-def parse_allowed(text: str) -> Network | str:
-    """Parse an entry of discovery's allow list: an IP network, or a host name pattern such as `*.db.example.org`."""
-    try:
-        return ip_network(text)
-    except ValueError:
-        return text.lower()
+def _describe_first_match(patterns: Iterable[str], key: InstanceKey, prefix: str) -> str:
+    return next((f"{prefix}: {pattern!r} matches {key}" for pattern in patterns if matches_host(pattern, key)), "")
 
 
 def _is_within(host: str, allowed: Network | str) -> bool:
-    if isinstance(allowed, str):
-        return fnmatchcase(host, allowed)
-    try:
-        address = ip_address(host)
-    except ValueError:
-        return False  # A name is not resolved here, because it may resolve to another address each time.
-    return address.version == allowed.version and address in allowed
+    return fnmatchcase(host, allowed) if isinstance(allowed, str) else is_within(host, allowed)
 
 
 MAX_REFUSED: Final = 1_000

@@ -35,7 +35,7 @@ from typing import Final, Self
 
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.shared.topology.instance import is_endpoint
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import InstanceKey, parse_endpoint
 from services.shared.topology.snapshot import Cluster
 
 _ADDRESS: Final = re.compile(r"(consul|consul\+tls|etcd|etcd\+tls|zookeeper)://([^/\s@?]+)/?")
@@ -70,9 +70,7 @@ class StoreAddress:
         if len(hosts) > 1 and product != "zookeeper":
             raise ValueError(f"{text!r} names several hosts; only zookeeper:// allows more than one")
         for host in hosts:
-            name, _, port = host.rpartition(":")
-            if not name or not port.isascii() or not port.isdigit() or not 1 <= int(port) <= 65535:
-                raise ValueError(f"{text!r}: {host!r} is not host:port")
+            parse_endpoint(host)
         return cls(product, hosts, match[1].endswith(_TLS))
 
     def __str__(self) -> str:

@@ -15,7 +15,9 @@ A service ignores the tables of other services, so a mistake in one does not sto
 from __future__ import annotations
 
 import difflib
+import os
 import re
+import ssl
 import tomllib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -28,7 +30,7 @@ from pydantic_core import ErrorDetails
 from pydantic_settings import BaseSettings, EnvSettingsSource
 
 from services.shared.runtime.config.nodes import Service
-from services.shared.runtime.config.values import ALL_SERVICES, config_path
+from services.shared.runtime.config.values import ALL_SERVICES, config_path, read_text
 
 DATA_DIR: Final = Path("/var/lib/primacy")
 """Default of `data_dir` on a node that has a file."""
@@ -138,7 +140,7 @@ def drop_in_files(path: Path) -> list[Path]:
 def _parse_file(path: Path) -> tuple[str, dict[str, Any]]:
     """Return the text and the tables of a file, or raise `InvalidSettings`."""
     try:
-        text = path.read_text(encoding="utf-8")
+        text = read_text(path)
         return text, tomllib.loads(text)
     except OSError as error:
         raise InvalidSettings([ConfigError(str(path), "", f"cannot be read: {error.strerror}")]) from None
@@ -205,12 +207,11 @@ class Given:
 
 class _Variables(EnvSettingsSource):
     def decode_complex_value(self, field_name: str, field: FieldInfo, value: Any) -> Any:
-        """Also accept endpoints with commas, `db1:3306,db2:3306`; leave invalid values to the validation."""
+        """Leave a value that is not JSON, such as `db1,db2`, to the validation."""
         try:
             return super().decode_complex_value(field_name, field, value)
         except ValueError:
-            parts = [part.strip() for part in value.split(",")]
-            return parts if all(re.fullmatch(r"[\w.:\[\]-]+:\d+", part) for part in parts) else value
+            return value
 
 
 class Sources:
@@ -262,6 +263,18 @@ class Sources:
         source.env_vars = {variable.lower(): environ[variable] for variable in known & environ.keys()}
         self.given |= {name: Given(value, f"{prefix}{name}".upper()) for name, value in source().items()}
 
+    def find_unusable_files(self) -> Iterator[ConfigError]:
+        """Yield the settings whose file can be read, but is in the wrong format."""
+        for name, given in self.given.items():
+            path = Path(str(given.value))
+            if (
+                name.endswith("_file")
+                and os.access(path, os.R_OK)
+                and path.is_file()
+                and (why := _why_unusable(name, path))
+            ):
+                yield ConfigError(given.place, given.key, f"cannot use {path}: {why}")
+
     def mistake_of(self, error: ErrorDetails) -> ConfigError:
         """Return an error of pydantic with its place; that of a rule about several settings is at the first of them."""
         problem = _PROBLEMS.get(error["type"], error["msg"].removeprefix("Value error, "))
@@ -276,6 +289,23 @@ class Sources:
             return ConfigError(given.place, ".".join(map(str, inner)), problem)
         key = ".".join(map(str, (given.key, *inner)))
         return ConfigError(self._file.place(key), key if error["loc"] else "", problem)
+
+
+def _why_unusable(setting: str, path: Path) -> str:
+    try:
+        if setting.endswith(("password_file", "token_file")):
+            read_text(path)
+        elif setting.endswith(("ca_file", "cert_file")):
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(path)
+        elif setting.endswith("key_file") and not re.search(
+            rb"BEGIN (?!ENC)[A-Z ]*KEY-+\s+(?!Proc-)\S", path.read_bytes()
+        ):
+            return "it has no unencrypted key in PEM; `openssl pkey` converts one"
+    except ssl.SSLError:
+        return "it has no certificate in PEM; `openssl x509` converts one"
+    except OSError as error:
+        return str(error.strerror)
+    return ""
 
 
 def _flattened(table: Mapping[str, Any], keys: Collection[str], prefix: str = "") -> Iterator[tuple[str, Any]]:

@@ -6,6 +6,8 @@ import enum
 from dataclasses import dataclass
 from typing import Final, Self
 
+from services.shared.topology.key import parse_endpoint
+
 DEFAULT_BASE_PORT: Final = 14051
 
 
@@ -40,12 +42,7 @@ class NodeAddress:
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse `host`, `host:base_port` or `[ipv6]:base_port`, or raise `ValueError`; a base port is in 1..65530."""
-        host, port = _split(text.strip())
-        if not host or any(character.isspace() or character == "/" for character in host):
-            raise ValueError(f"{text!r} is not host[:base_port]")
-        if not port.isascii() or not port.isdigit() or not 1 <= int(port) <= 65535 - LAST_OFFSET:
-            raise ValueError(f"{text!r} must have a base port between 1 and {65535 - LAST_OFFSET}")
-        return cls(host, int(port))
+        return cls(*parse_endpoint(text, DEFAULT_BASE_PORT, range(1, 65_536 - LAST_OFFSET)))
 
     @classmethod
     def of_consensus(cls, endpoint: str, recovery_endpoint: str) -> Self | None:
@@ -80,13 +77,3 @@ class NodeAddress:
 def join_host_port(host: str, port: int) -> str:
     """Return `host:port`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def _split(text: str) -> tuple[str, str]:
-    if text.startswith("["):
-        host, _, rest = text[1:].partition("]")
-        return host, rest.removeprefix(":") or str(DEFAULT_BASE_PORT)
-    host, separator, port = text.rpartition(":")
-    if not separator:
-        return text, str(DEFAULT_BASE_PORT)
-    return ("", "") if ":" in host else (host, port)

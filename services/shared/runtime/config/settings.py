@@ -23,6 +23,7 @@ from services.shared.runtime.config.values import (
     parse_duration,
     parse_host_port,
     parse_size,
+    split_list,
 )
 from services.shared.runtime.grpc_options import connection_options
 from services.shared.runtime.logs import start_logging
@@ -58,6 +59,8 @@ def _check_positive(span: timedelta) -> timedelta:
 PositiveDuration = Annotated[Duration, AfterValidator(_check_positive)]
 Size = Annotated[int, BeforeValidator(parse_size)]
 HostPort = Annotated[str, BeforeValidator(parse_host_port)]
+COMMAS: Final = BeforeValidator(split_list)
+"""Marks a list whose items may also be separated by commas."""
 
 
 def parse_optional_host_port(value: object) -> str:
@@ -202,7 +205,7 @@ class ServiceSettings(BaseSettings):
     """Private key of the certificate, PEM."""
     tls_ca_file: Path | None = None
     """CA certificates that must have signed the certificates of peers and clients, PEM."""
-    tls_node_names: tuple[str, ...] = ()
+    tls_node_names: Annotated[tuple[str, ...], COMMAS] = ()
     """For a PKI that cannot put a role into certificates: the names, or patterns, of those that belong to nodes."""
     audit_log: AuditTarget = ""
     """File that gets a line for each call that changes something; `syslog` or `syslog:HOST:PORT` = syslog. Empty: none.
@@ -295,6 +298,8 @@ def load_settings(
 ) -> SettingsT:
     """Return `read_settings`; if there are mistakes, print them and exit with code 78."""
     try:
+        if mistakes := list(Sources(kind, environ).find_unusable_files()):
+            raise InvalidSettings(mistakes)
         return read_settings(kind, environ, internal)
     except InvalidSettings as invalid:
         sys.stderr.write(f"{invalid}\n")

@@ -5,14 +5,17 @@ The settings themselves are in `settings`, which takes longer to import than a w
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 from collections.abc import Mapping
-from datetime import timedelta
+from contextlib import suppress
+from datetime import datetime, timedelta
+from decimal import Decimal
 from pathlib import Path
 from typing import Final
 
-from services.shared.topology.key import is_loopback_host
+from services.shared.topology.key import InstanceKey, is_loopback_host, parse_endpoint
 
 JOINED_FILE: Final = "tls/joined.binpb"
 """In the data directory of a node that has joined: the `TrustState` of that moment. It applies until the node's log has
@@ -25,10 +28,21 @@ CONFIG_FILE: Final = Path("/etc/primacy/primacy.toml")
 CONFIG_VARIABLE: Final = "PRIMACY_CONFIG"
 """Names another file than `CONFIG_FILE`; empty = no file."""
 
-_UNITS: Final = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
-_SIZE_UNITS: Final = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
-_SIZE: Final = re.compile(r"(\d+)(|KiB|MiB|GiB)")
-_DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(us|ms|s|m|h|d)")
+_DURATION_UNITS: Final = {
+    name: timedelta(**{unit: 1})
+    for unit, names in (
+        *(("microseconds", "us"), ("milliseconds", "ms"), ("seconds", "s sec secs"), ("minutes", "m min mins")),
+        *(("hours", "h hr hrs"), ("days", "d"), ("weeks", "w")),
+    )
+    for name in (unit, unit.removesuffix("s"), *names.split())
+}
+_SIZE_UNITS: Final = {"": 1, "b": 1} | {
+    prefix + suffix: base**power
+    for power, prefix in enumerate("kmgt", start=1)
+    for suffix, base in (("", 1024), ("i", 1024), ("ib", 1024), ("b", 1000))
+}
+_QUANTITY: Final = re.compile(r"(\d+(?:\.\d+)?) ?([A-Za-z]*) ?")
+_LIST_ITEM: Final = re.compile(r"(?:\\.|\{[^}]*\}|\[[^]]*\]|\([^)]*\)|[^,])+")
 
 
 def config_path(environ: Mapping[str, str]) -> Path | None:
@@ -44,24 +58,43 @@ def config_path_to_write(environ: Mapping[str, str]) -> Path:
 
 
 def parse_duration(value: object) -> timedelta:
-    """Parse `500ms`, `3s`, `1.5m`, `24h` (us, ms, s, m, h, d), or raise `ValueError`: a unit is required."""
+    """Parse `500ms`, `10 min`, `1h30m`, `1w` or `0`, or raise `ValueError`: any other number needs a unit."""
     if isinstance(value, timedelta):
         return value
-    match = _DURATION.fullmatch(str(value).strip())
-    if match is None:
+    text = " ".join(str(value).split())
+    parts = _QUANTITY.findall("0s" if text == "0" else text)
+    # `M` is a month in other programs.
+    if (
+        not parts
+        or _QUANTITY.sub("", text)
+        or any(unit == "M" or unit.lower() not in _DURATION_UNITS for _, unit in parts)
+    ):
         raise ValueError(f"{value!r} is not a duration with a unit, such as 500ms or 3s")
     try:
-        return timedelta(seconds=float(match[1]) * _UNITS[match[2]])
+        return sum((float(number) * _DURATION_UNITS[unit.lower()] for number, unit in parts), timedelta())
     except OverflowError:
-        raise ValueError(f"{match[0][:20]}… is too long") from None
+        raise ValueError(f"{text[:20]}… is too long") from None
+
+
+def exact_duration_text(span: timedelta) -> str:
+    """Return a duration in the largest unit of which it is a whole number: `90 s`, `10 min`, `0.5 s`."""
+    units = (unit for unit in ("d", "h", "min") if span and not span % _DURATION_UNITS[unit])
+    seconds = f"{span.total_seconds():f}".rstrip("0").removesuffix(".")
+    return next((f"{span // _DURATION_UNITS[unit]} {unit}" for unit in units), f"{seconds} s")
 
 
 def parse_size(value: object) -> int:
-    """Parse `64KiB`, `16MiB`, `1GiB` and return bytes, or raise `ValueError`; a number without a unit is in bytes."""
-    match = _SIZE.fullmatch(str(value).strip())
-    if match is None:
+    """Return bytes for `4096`, `1.5 GiB`, `10GB` (decimal) or `10G` (binary, as in my.cnf), or raise `ValueError`."""
+    match = _QUANTITY.fullmatch(" ".join(str(value).split()))
+    if match is None or match[2].lower() not in _SIZE_UNITS or ("." in match[1] and not match[2]):
         raise ValueError(f"{value!r} is not a size such as 64KiB or 16MiB")
-    return int(match[1]) * _SIZE_UNITS[match[2]]
+    return int(Decimal(match[1]) * _SIZE_UNITS[match[2].lower()])
+
+
+def exact_size_text(byte_count: int) -> str:
+    """Return a size like `size_text`, or in another unit if that would round it: `10 GB`."""
+    whole = (f"{byte_count // _SIZE_UNITS[unit.lower()]} {unit}" for unit in ("GB", "MiB", "MB", "KiB", "B"))
+    return next(text for text in (size_text(byte_count), *whole) if parse_size(text) == byte_count)
 
 
 def size_text(byte_count: float) -> str:
@@ -71,11 +104,37 @@ def size_text(byte_count: float) -> str:
 
 def parse_host_port(value: object) -> str:
     """Return `host:port` (`[::1]:14051` for IPv6) unchanged, or raise `ValueError`; port 0 = any free one."""
-    text = str(value).strip()
-    host, separator, port = text.rpartition(":")
-    if not separator or not host or not port.isdecimal() or int(port) > 65535:
-        raise ValueError(f"{text!r} is not host:port")
-    return text
+    parse_endpoint(str(value), ports=range(65_536))
+    return str(value).strip()
+
+
+def parse_servers(value: object) -> tuple[str, ...]:
+    """Return the servers in a text or a list as `host:port`, or raise `ValueError`; the default port is 3306."""
+    return tuple(str(InstanceKey.parse(text)) for text in split_list(value))
+
+
+def parse_time(text: str) -> datetime:
+    """Parse a date or a time of ISO 8601, or raise `ValueError`; without an offset, it is in this host's time zone."""
+    try:
+        return datetime.fromisoformat(text.strip().upper().replace(" UTC", "Z")).astimezone()
+    except (ValueError, OverflowError):
+        raise ValueError(f"{text!r} is not a time such as 2027-01-05T03:00Z") from None
+
+
+def split_list(value: object) -> list[str]:
+    """Return the items of a text, or of a list of texts, that commas separate; or raise `ValueError`.
+
+    Commas in brackets stay, as in `db{1,3}`. So do those in `user:password@host`, so that no message quotes a part.
+    """
+    texts = [value] if isinstance(value, str) and not value.startswith('["') else value
+    if not isinstance(texts, list | tuple) or not all(isinstance(text, str) for text in texts):
+        raise ValueError('is not a list, such as ["a", "b"]')
+    items = (
+        item
+        for text in texts
+        for item in ([text] if re.search(r":[^@]*,[^@]*@.*:\d|://.*@", text) else _LIST_ITEM.findall(text))
+    )
+    return [item.strip() for item in items if item.strip()]
 
 
 def is_loopback(host_port: str) -> bool:
@@ -83,6 +142,14 @@ def is_loopback(host_port: str) -> bool:
     return is_loopback_host(host_port.rpartition(":")[0].strip("[]"))
 
 
+def read_text(path: Path) -> str:
+    """Return the text of a file that a person has saved, or raise `OSError`, which quotes none of it."""
+    with suppress(UnicodeDecodeError):
+        if "\0" not in (text := path.read_text(encoding="utf-8-sig")):  # UTF-16 without a mark is valid UTF-8.
+            return text
+    raise OSError(errno.EILSEQ, "it has another encoding; save it as UTF-8", str(path))
+
+
 def read_secret(path: Path) -> str:
     """Return the secret in a file, without its trailing newline; raise `OSError`, which names the file only."""
-    return path.read_text(encoding="utf-8").rstrip("\n")
+    return read_text(path).rstrip("\n")

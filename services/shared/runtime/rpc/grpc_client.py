@@ -10,6 +10,7 @@ gRPC reads the certificate files of a client only once: a channel with TLS is re
 from __future__ import annotations
 
 import asyncio
+import codecs
 import errno
 import itertools
 import logging
@@ -92,7 +93,7 @@ def read_pem(file: Path) -> bytes:
     Raises:
         OSError: It cannot be read, or is empty while it is overwritten. gRPC aborts the process on an empty key.
     """
-    if not (content := file.read_bytes()):
+    if not (content := file.read_bytes().removeprefix(codecs.BOM_UTF8)):
         raise OSError(errno.ENODATA, "the file is empty", str(file))
     return content
 

@@ -51,7 +51,7 @@ class Invitation:
     @classmethod
     def parse(cls, token: str) -> Self:
         """Return the content of a token, or raise `ValueError`."""
-        match = _TOKEN.fullmatch(token.strip())
+        match = _TOKEN.fullmatch(token.removeprefix("\ufeff").strip())
         if match is None:
             raise ValueError("this is not a complete token of `primacy access invite`")
         data = base64.urlsafe_b64decode(match[2])

@@ -131,7 +131,7 @@ def test_each_setting_has_a_name_in_the_registry(name: str, text: str, field: st
         ("reasonable_replication_lag", "15"),
         ("reduce_analysis_count", "perhaps"),
         ("recovery_ignore_hostname_filters", '["("]'),
-        ("recovery_ignore_hostname_filters", "^backup"),
+        ("recovery_ignore_hostname_filters", "*backup"),
         ("speed", "1"),
     ],
 )

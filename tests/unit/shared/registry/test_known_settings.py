@@ -61,7 +61,7 @@ def test_another_name_is_refused_with_the_nearest(name: str, hint: str) -> None:
         ("analysis.reasonable_replication_lag", "10"),
         ("analysis.reasonable_replication_lag", "400d"),
         ("analysis.reduce_analysis_count", "maybe"),
-        ("analysis.recovery_ignore_hostname_filters", "^backup"),
+        ("analysis.recovery_ignore_hostname_filters", "backup%"),
         ("analysis.recovery_ignore_hostname_filters", '["("]'),
     ],
 )

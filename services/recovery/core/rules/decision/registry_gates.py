@@ -11,9 +11,8 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
@@ -31,6 +30,8 @@ from services.recovery.core.rules.decision.declarations import declare_resume
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import Registry, Scope, author, end_of, moment
 from services.shared.registry.policy import FIELDS, Mode, Policy, WithoutObservers, field_text, option_name, value_text
+from services.shared.registry.settings import setting_refusal
+from services.shared.runtime.config.values import parse_duration
 from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import scope_argument
 
@@ -41,7 +42,6 @@ PERIOD_SETTING: Final = "brake.period"
 MIN_BREAKER_COUNT: Final = 10
 """The circuit breaker allows at least this many failovers per period if its limit is a percentage of the clusters."""
 _DEFAULT_SHARE: Final = "40%"
-_UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,24 +104,14 @@ def parse_circuit_breaker(settings: Mapping[str, pb.Setting], cluster_count: int
         cluster_count: How many clusters have a recorded primary.
     """
     count, period = settings.get(COUNT_SETTING), settings.get(PERIOD_SETTING)
-    span = None if period is None else _parse_duration(period.value)
-    set_count = None if count is None else _parse_count(count.value, cluster_count)
-    default = _parse_count(_DEFAULT_SHARE, cluster_count)
-    assert default is not None
-    return CircuitBreaker(default if set_count is None else set_count, span or CircuitBreaker().period)
-
-
-def _parse_count(text: str, cluster_count: int) -> int | None:
-    match = re.fullmatch(r"(\d{1,4})(%?)", text)
-    if match is None:
-        return None
-    number = int(match[1])
-    return max(MIN_BREAKER_COUNT, cluster_count * number // 100) if match[2] and number else number
-
-
-def _parse_duration(text: str) -> timedelta | None:
-    match = re.fullmatch(r"(\d{1,9})([smhd])", text)
-    return None if match is None else timedelta(seconds=int(match[1]) * _UNITS[match[2]])
+    limit = count.value if count and not setting_refusal(COUNT_SETTING, count.value) else _DEFAULT_SHARE
+    number = int(limit.removesuffix("%"))
+    breaker = CircuitBreaker(
+        max(MIN_BREAKER_COUNT, cluster_count * number // 100) if "%" in limit and number else number
+    )
+    if period and not setting_refusal(PERIOD_SETTING, period.value):
+        return replace(breaker, period=parse_duration(period.value))
+    return breaker
 
 
 @dataclass(frozen=True, slots=True)

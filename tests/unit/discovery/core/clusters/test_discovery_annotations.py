@@ -14,9 +14,10 @@ from primacy.consensus.v1 import registry_pb2
 from lab.nodes.registry_items import downtime_item, pool_item, registry_of, rule_item, site_item, tag_item, written
 from services.discovery.core.clusters.classification import Classification, Classifiers, split_label_queries
 from services.discovery.core.model import EndpointIgnored, ProbeDepth, ProbeLimits, StoredTopology
-from services.discovery.core.scheduling.frontier import IgnoreFilters, parse_allowed
+from services.discovery.core.scheduling.frontier import IgnoreFilters
 from services.discovery.core.topology.topology import Topology
 from services.shared.registry.items import Registry, Scope
+from services.shared.runtime.config.patterns import parse_allowed
 from services.shared.topology.channel import ChannelSettings
 from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
 from services.shared.topology.reading import ReadingGap
@@ -132,10 +133,6 @@ def test_what_the_group_agreed_on_is_shown_while_it_holds() -> None:
     assert topology.clusters[cluster_id].alias == "p:3306"
 
 
-def patterns(*texts: str) -> tuple[re.Pattern[str], ...]:
-    return tuple(map(re.compile, texts))
-
-
 @pytest.mark.parametrize(
     ("host", "follows"),
     [
@@ -178,7 +175,7 @@ def test_stored_site_applies_after_a_restart_only_until_the_registry_is_known() 
 
 def test_filters_end_the_way_up_and_down() -> None:
     async def work() -> None:
-        filters = IgnoreFilters(instances=patterns("^never", "^upstream:3306$"), replicas=patterns("^tool"))
+        filters = IgnoreFilters(instances=("^never", "^upstream:3306$"), replicas=("^tool",))
         middle = replace(instance("m", "upstream"), reported_replicas=(key("tool1"), key("never"), key("r")))
         async with Watched(middle, filters=filters) as watched:
             for name in ("upstream", "tool1", "never", "r"):
@@ -198,7 +195,7 @@ def test_filters_end_the_way_up_and_down() -> None:
 
 def test_tool_that_reads_binary_logs_is_no_server() -> None:
     async def work() -> None:
-        filters = IgnoreFilters(accounts=patterns("^cdc_"))
+        filters = IgnoreFilters(accounts=("^cdc_",))
         async with Watched(replace(instance("p"), reported_replicas=(key("x"),)), filters=filters) as watched:
             tool = instance("x", "p")
             channel = replace(tool.channels[0], settings=ChannelSettings(user="cdc_reader"))

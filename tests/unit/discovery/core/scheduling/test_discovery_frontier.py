@@ -12,10 +12,10 @@ from services.discovery.core.scheduling.frontier import (
     MAX_REFUSED,
     Frontier,
     IgnoreFilters,
-    parse_allowed,
 )
 from services.discovery.core.topology.result_merger import ResultMerger
 from services.discovery.core.topology.topology import Topology
+from services.shared.runtime.config.patterns import parse_allowed
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, ReportedReplica
 from services.shared.topology.key import InstanceKey

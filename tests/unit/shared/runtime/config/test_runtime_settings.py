@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from datetime import timedelta
 from pathlib import Path
+from typing import Annotated
 
 import pytest
 from pydantic import ValidationError
 from pydantic_settings import SettingsConfigDict
 
 from services.shared.runtime.config.configuration import InvalidSettings, read_settings
-from services.shared.runtime.config.settings import Duration, HostPort, ServiceSettings, load_settings
+from services.shared.runtime.config.settings import COMMAS, Duration, HostPort, ServiceSettings, load_settings
 from services.shared.runtime.config.values import (
     EXIT_CONFIG,
     is_loopback,
@@ -30,8 +31,8 @@ class ExampleSettings(ServiceSettings):
 
     listen: HostPort = "127.0.0.1:1"
     poll: Duration = timedelta(seconds=5)
-    seeds: tuple[HostPort, ...] = ()
-    ignore: tuple[str, ...] = ()
+    seeds: Annotated[tuple[HostPort, ...], COMMAS] = ()
+    ignore: Annotated[tuple[str, ...], COMMAS] = ()
 
 
 @pytest.mark.parametrize(
@@ -61,7 +62,7 @@ def test_size_is_read_with_its_unit(text: object, expected: int) -> None:
     assert parse_size(text) == expected
 
 
-@pytest.mark.parametrize("text", ["16MB", "", "MiB", "-1KiB", "1.5GiB", "1KiB2"])
+@pytest.mark.parametrize("text", ["16XB", "", "MiB", "-1KiB", "1,5GiB", "1.5", "1KiB2"])
 def test_size_without_a_known_unit_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="not a size"):
         parse_size(text)
@@ -109,7 +110,7 @@ def test_endpoints_are_listed_with_commas_or_as_json(text: str) -> None:
     assert read_settings(ExampleSettings, {**NO_FILE, "PRIMACY_EXAMPLE_SEEDS": text}).seeds == ("db1:3306", "db2:3306")
 
 
-@pytest.mark.parametrize(("name", "text"), [("SEEDS", "db1"), ("IGNORE", "^tool,^test"), ("IGNORE", '["^tool"')])
+@pytest.mark.parametrize(("name", "text"), [("SEEDS", "3306"), ("IGNORE", "[1]"), ("IGNORE", '["^tool"')])
 def test_malformed_list_is_named(name: str, text: str) -> None:
     with pytest.raises(InvalidSettings, match=f"PRIMACY_EXAMPLE_{name}: is not a list"):
         read_settings(ExampleSettings, {**NO_FILE, f"PRIMACY_EXAMPLE_{name}": text})
