@@ -15,6 +15,8 @@ from typing import Any, Final, TypeVar
 
 from services.recovery.core.model.hooks import PLACEHOLDERS
 from services.shared.registry.policy import option_name
+from services.shared.runtime.config.patterns import as_python_regex
+from services.shared.runtime.config.values import split_list
 
 T = TypeVar("T")
 
@@ -61,17 +63,13 @@ _POLICY_SWITCHES: Final = {
     "LowerReplicaVersionAllowed": "lower_replica_version_allowed",
     "VerifyReplicationFilters": "verify_replication_filters",
     "CoMasterRecoveryMustPromoteOtherCoMaster": "co_primary_must_promote_other",
-    "DetachLostSlavesAfterMasterFailover": "detach_lost_replicas",
-    "DetachLostReplicasAfterMasterFailover": "detach_lost_replicas",
     "RecoverNonWriteableMaster": "recover_read_only_primary",
 }
 _POLICY_DURATIONS: Final = {
-    "RecoveryPeriodBlockMinutes": "block_period",
     "RecoveryPeriodBlockSeconds": "block_period",
     "FailMasterPromotionOnLagMinutes": "fail_promotion_on_lag",
     "ReasonableMaintenanceReplicationLagSeconds": "reasonable_maintenance_lag",
 }
-"""Of two keys for one field, the later one applies, as in orchestrator."""
 _GROUP_DURATIONS: Final = {
     "ReasonableReplicationLagSeconds": "analysis.reasonable_replication_lag",
     "ReasonableLockedSemiSyncMasterSeconds": "analysis.reasonable_locked_semi_sync",
@@ -201,6 +199,8 @@ def _mysql(source: _Source) -> dict[str, object]:
     }
     if unverified and files.pop("tls_ca_file"):
         source.skip("MySQLTopologySSLCAFile", "orchestrator does not verify with it; consider mysql.tls_ca_file")
+    if always and not unverified and not files["tls_ca_file"]:
+        source.skip("MySQLTopologySSLSkipVerify", "orchestrator verifies certificates; for that, set mysql.tls_ca_file")
     if not always and mixed is False and not any(files.values()):  # Without that key, orchestrator uses TLS.
         source.skip("MySQLTopologyUseMixedTLS", 'it became mysql.tls = "off"; remove that line to encrypt passwords')
         return values | {"tls": "off"}
@@ -215,7 +215,7 @@ def _discovery(source: _Source) -> dict[str, object]:
     older, newer = source.take_query("SlaveLagQuery"), source.take_query("ReplicationLagQuery")
     labels = [f"SELECT ({sql}) AS {name}" for key, name in _LABEL_QUERIES.items() if (sql := source.take_query(key))]
     return values | {
-        "seeds": [seed if ":" in seed else f"{seed}:{port}" for seed in seeds],
+        "seeds": [_with_port(seed, port) for seed in split_list(seeds)],
         "poll": source.take_duration("InstancePollSeconds"),
         "name_method": method if method in ("cname", "ip") else None,
         "lag_query": newer or older,
@@ -228,7 +228,7 @@ def _lookaheads(source: _Source) -> Iterator[str]:
     """Yield each pattern with a name for its first group, such that it matches independently of the others."""
     for key, name in _PATTERNS.items():
         if pattern := source.take(key, str):
-            named = re.sub(r"(?<![\\\[])\((?!\?)", f"(?P<{name}>", pattern, count=1)
+            named = re.sub(r"(?<![\\\[])\((\?P<\w+>|(?!\?))", f"(?P<{name}>", as_python_regex(pattern), count=1)
             lookahead = f"(?=(?:.*?(?:{named}))?)"
             try:
                 is_usable = re.compile(lookahead).groupindex == {name: 1}
@@ -300,12 +300,24 @@ def _policies(source: _Source) -> Iterator[list[str]]:
     for key, name in _POLICY_DURATIONS.items():
         if duration := source.take_duration(key):
             options[name] = [f"--{option_name(name)}", duration]
+    # In orchestrator, the older of these keys is on by default, and turns the newer one on.
+    older, newer = (source.take(f"DetachLost{noun}AfterMasterFailover", bool) for noun in ("Slaves", "Replicas"))
+    if (older, newer) != (None, None):
+        options["detach"] = ["--no-detach-lost-replicas" if older is False and not newer else "--detach-lost-replicas"]
+    # The minutes apply only if the seconds, which are 3600 by default, are 0.
+    minutes = source.take("RecoveryPeriodBlockMinutes", int)
+    if source.take("RecoveryPeriodBlockSeconds", int) == 0 and minutes is not None:
+        options["block_period"] = ["--block-period", f"{minutes}m" if minutes else "1s"]
+    elif minutes is not None:
+        source.skip("RecoveryPeriodBlockMinutes", "orchestrator ignores it unless RecoveryPeriodBlockSeconds is 0")
     ignored: list[str] = source.take("PromotionIgnoreHostnameFilters", list) or []
     options["ignored"] = [word for hosts in ignored for word in (f"--{option_name('promotion_ignore_hosts')}", hosts)]
     filters: list[str] = source.take("RecoverMasterClusterFilters", list) or []
     everywhere = bool({"*", ".*"} & set(filters))
     intermediates: list[str] = source.take("RecoverIntermediateMasterClusterFilters", list) or []
     repairs_everywhere, repair = bool({"*", ".*"} & set(intermediates)), f"--{option_name('repair_intermediates')}"
+    if everywhere and not repairs_everywhere:
+        source.skip("RecoverIntermediateMasterClusterFilters", "in the mode act, primacy repairs all intermediates")
     mode = ["--mode", "act"] if everywhere else ["--mode", "advise", *([repair] if repairs_everywhere else [])]
     yield ["policy", "set", "fleet", *mode, *(word for words in options.values() for word in words)]
     for number, text in enumerate(() if everywhere else filters, start=1):
