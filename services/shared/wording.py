@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Sequence
 from typing import Final
 
@@ -19,6 +20,11 @@ def and_more(count: int, template: str = " {}") -> str:
 def first_few(items: Sequence[object], max_count: int) -> str:
     """Return the first items, and the number of the others: `db1, db2 and 3 more`."""
     return ", ".join(map(str, items[:max_count])) + and_more(len(items) - max_count)
+
+
+def quoted(word: object) -> str:
+    """Return a name or a path as one word of a printed command, so that the command can be pasted into a shell."""
+    return shlex.quote(str(word))
 
 
 def without_url_secrets(text: str) -> str:

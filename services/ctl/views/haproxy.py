@@ -22,6 +22,8 @@ PROCESS_PATH: Final = "/process"
 USER: Final = "haproxy"
 """The user and the group that HAProxy's packages create."""
 STATE_FILE: Final = Path("/var/lib/haproxy/primacy.routes")
+_SUFFIXES: Final = ("", "_primary", "_read", "_replicas")
+"""Of the names of the sections of a cluster."""
 _FIRST_HOLD_ADDRESS: Final = IPv4Address("127.0.2.1")
 """Each cluster listens at its own address on loopback with the port of the relay, so it needs no further port."""
 
@@ -80,9 +82,12 @@ def configuration(
         site: Reads go to the replicas there if any is fit; empty = to all.
         user: The user and the group to which HAProxy changes; empty = it stays the user that has started it.
     """
-    names, sections = [], []
+    names, sections, taken = [], [], {"primacy_gateways"}
     for number, cluster in enumerate(clusters):
         name, path = re.sub(r"[^\w.:-]", "_", cluster.name, flags=re.ASCII), quote(cluster.name, safe=":")
+        while any(name + suffix in taken for suffix in _SUFFIXES):  # Such as shop_read beside shop.
+            name += "_"
+        taken.update(name + suffix for suffix in _SUFFIXES)
         servers = "\n".join(f"    server {_server(*instance)}" for instance in cluster.instances)
         writes, reads = listeners(listen, number)
         names.append(f"{name}={path}")

@@ -39,6 +39,7 @@ from services.shared.mysql.settable import SETTABLE
 from services.shared.narration.loss import name_loss
 from services.shared.narration.recoveries import summarize_change
 from services.shared.topology.convert import key_from_proto
+from services.shared.wording import quoted
 
 T = TypeVar("T")
 
@@ -350,7 +351,7 @@ def preflight_lines(response: analysis_pb2.PreflightResponse, *, brief: bool = F
 
 def apply_hint(report: analysis_pb2.PreflightResponse, cluster: str) -> list[Line]:
     has_work = report.advice and report.fixes
-    return [line(f"To correct the settings: primacy preflight {cluster} --apply")] if has_work else []
+    return [line(f"To correct the settings: primacy preflight {quoted(cluster)} --apply")] if has_work else []
 
 
 def fix_lines(plan: recovery_pb2.TopologyChange, report: analysis_pb2.PreflightResponse) -> list[Line]:
@@ -383,7 +384,7 @@ def restart_lines(
     Args:
         report: The preflight after the changes of `plan`.
     """
-    roll = line(f"  primacy roll {cluster} -- ssh {{host}} sudo systemctl restart UNIT")
+    roll = line(f"  primacy roll {quoted(cluster)} -- ssh {{host}} sudo systemctl restart UNIT")
     texts = _grouped(
         (omitted.reason, endpoint_text(omitted.instance)) for omitted in filter(_is_by_hand, plan.left_out)
     )

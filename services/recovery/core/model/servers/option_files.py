@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import FLUSHING_AT_COMMIT
+from services.shared.wording import quoted
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,5 +48,5 @@ def advise_rolling_restart(cluster_name: str) -> Advice:
     """Return the advice to restart the MariaDB servers of a cluster, one at a time."""
     return by_hand(
         "restart the servers with their new option files:"
-        f" `primacy roll {cluster_name} -- ssh {{host}} sudo systemctl restart mariadb`"
+        f" `primacy roll {quoted(cluster_name)} -- ssh {{host}} sudo systemctl restart mariadb`"
     )
