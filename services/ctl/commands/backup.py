@@ -25,6 +25,7 @@ from services.ctl.text import good, line
 from services.shared.runtime.config.configuration import drop_in_files
 from services.shared.runtime.config.settings import load_settings
 from services.shared.runtime.config.values import config_path
+from services.shared.runtime.private_files import sync_path
 
 _LOCAL_STORES: Final = ("discovery.db", "analysis.db")
 """Policies and names belong to cluster ids, and only discovery knows the id of a cluster whose primary has changed."""
@@ -61,6 +62,7 @@ def backup(
             archive, secrets = _write_archive(Path(scratch).absolute(), config_file.absolute(), data_dir, passphrase)
             file.touch(exist_ok=False)  # An earlier backup is never replaced.
             archive.replace(file)
+        sync_path(file.parent)
     except (OSError, ValueError, sqlite3.Error) as error:
         raise CtlError(f"no backup was written to {file}: {error}", Exit.REFUSED) from None
     lines = [line(good("Wrote"), f" {file}. Keep it on another host, and secret.")]
