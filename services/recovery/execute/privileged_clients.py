@@ -164,12 +164,11 @@ def _lock_out(work: AnyWork) -> None:
 
 
 def _still_writing(work: AnyWork) -> tuple[str, ...]:
+    """Return the clients whose writes wait for the lock. The keeper of the lock kills them, so they come and go."""
     for _ in polls(WATCH):
         if waiting := work.session.waiting_writers():
             return waiting
-        if work.session.has_refused_writes():
-            return (UNNAMED_CLIENT,)
-    return ()
+    return (UNNAMED_CLIENT,) if work.session.has_refused_writes() else ()
 
 
 def how_read_only(unbound: str | None) -> str:
