@@ -11,7 +11,7 @@ from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.operations import InjectEmpty, SkipEventGroup, StartReplica
 from services.recovery.core.model.plan import LossState
-from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.servers.record import ClusterRecord, StopCause
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.steps.change import change_step
@@ -113,7 +113,7 @@ def test_only_an_operator_destroys_rows_that_no_export_finds(automatic: bool) ->
 def test_switchover_to_a_member_with_drift_needs_force() -> None:
     cluster = cluster_of(record=drifting(A, SKIPPED))
     assert "data drift" in planned(UP, A, cluster=cluster, kind=RecoveryKind.SWITCHOVER).refusal_reason
-    forced = planned(UP, A, cluster=cluster, kind=RecoveryKind.SWITCHOVER, force=True)
+    forced = planned(UP, A, cluster=cluster, kind=RecoveryKind.SWITCHOVER, options=RecoveryOptions(force=True))
     assert (forced.successor, forced.loss.state) == (A.key, LossState.UNKNOWN)
 
 
