@@ -279,6 +279,11 @@ class Instance(Value, frozen=True):
         return any(shortfall.lack is Lack.MISSED_TRANSACTIONS for shortfall in self.shortfalls)
 
     @property
+    def has_missed_under_former_id(self) -> bool:
+        """Whether it has missed transactions, and has just got another server ID."""
+        return any(shortfall.lack is Lack.MISSED_TRANSACTIONS and shortfall.subject for shortfall in self.shortfalls)
+
+    @property
     def fails_writes(self) -> bool:
         """Whether its last write probe failed for another reason than `read_only`."""
         return self.grey is not None and self.grey.write_state in FAILED_WRITES

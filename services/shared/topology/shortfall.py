@@ -44,7 +44,8 @@ class Shortfall:
 
     Attributes:
         text: A clause for people, in which "it" is the server.
-        subject: The account as `user@host`, the variable, or the object; empty for other kinds.
+        subject: The account as `user@host`, the variable, the object, or the former server ID under which
+            transactions were missed; empty for other kinds.
     """
 
     lack: Lack

@@ -147,7 +147,11 @@ async def test_indirect_replica_with_the_id_of_the_primary_is_neither_healthy_no
 
         await await_health(suite, "has data drift")
         await twin.execute("SET GLOBAL server_id = 78")
-        await operator.run("preflight {p}", code=None)  # It reads every server.
+
+        async def has_no_evidence() -> bool:
+            return not instance_from_proto((await suite.node(1).instances())[twin.endpoint]).has_missed_transactions
+
+        await eventually(has_no_evidence, within=90)
         await suite.caught_up()
         await await_health(suite, "has data drift")
 

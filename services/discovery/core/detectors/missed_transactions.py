@@ -11,6 +11,7 @@ MariaDB advances its GTID position over what it discards. But its GTIDs name the
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
@@ -23,6 +24,8 @@ from services.shared.topology.shortfall import Lack, Shortfall
 
 _INTERVAL: Final = timedelta(seconds=5)
 """Between two comparisons of GTID sets, which can be long. A marked replica is compared at each reading."""
+_KEPT_AFTER_NEW_ID: Final = timedelta(seconds=30)
+"""A new server ID ends the evidence, but not the gap. The mark stays long enough for recovery to record data drift."""
 _MAX_SHOWN: Final = 200
 
 
@@ -35,6 +38,7 @@ class _Comparison(NamedTuple):
     """
 
     time: datetime
+    server_id: int
     missed: str = ""
     shortfall: Shortfall | None = None
 
@@ -53,10 +57,18 @@ class MissedTransactions:
         last = self._last.get(replica.key)
         if source is None or replica.flavor is not source.flavor:
             self.forget(replica.key)
+        elif (
+            last is not None
+            and last.shortfall is not None
+            and last.server_id != replica.server_id
+            and now - last.time < _KEPT_AFTER_NEW_ID
+        ):
+            self._last[replica.key] = last._replace(shortfall=replace(last.shortfall, subject=str(last.server_id)))
         elif last is None or last.shortfall or now - last.time >= _INTERVAL:
             suspected = last.missed if last else ""
             if (missed := _find_missed(replica, source, suspected)) is not None:
-                self._last[replica.key] = _Comparison(now, missed, _describe(missed) if missed and suspected else None)
+                shortfall = _describe(missed) if missed and suspected else None
+                self._last[replica.key] = _Comparison(now, replica.server_id, missed, shortfall)
 
     def forget(self, key: InstanceKey) -> None:
         self._last.pop(key, None)

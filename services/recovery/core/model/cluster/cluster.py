@@ -279,7 +279,7 @@ class Cluster:
         if record is not None and self._has_new_skip_trace(record, server):
             drifts = merged(*drifts, Drift(Cause.SKIPPED, server.executed_gtid_set))
         # A new server ID would end the evidence, but not bring back the rows in their order.
-        if server.has_missed_transactions and self._peers.why_id_shared(server):
+        if server.has_missed_transactions and (server.has_missed_under_former_id or self._peers.why_id_shared(server)):
             drifts = merged(*drifts, Drift(Cause.SKIPPED))
         # The rest detects local writes on a MariaDB replica, which needs current readings to compare.
         if server.mariadb_gtid_state is None or record is None or record.role is Role.PRIMARY:

@@ -90,3 +90,16 @@ def test_mariadb_replica_misses_what_its_twin_writes(id_above_source: int, own_l
     source = replace(SOURCE, **facts, channels=(above,), mariadb_gtid_state=MariadbGtidState("0-77-3", "0-77-3"))
     server = replace(replica("1"), **facts, server_id=77, mariadb_gtid_state=MariadbGtidState("0-77-3", own_log))
     assert marks((server, source), (server, source)) == [False, is_marked]
+
+
+def test_mark_outlasts_a_new_server_id_for_a_while_and_names_the_former_one() -> None:
+    facts = {"flavor": Flavor.MARIADB, "executed_gtid_set": "0-77-3", "read_only": True, "log_replica_updates": True}
+    above = ReplicationChannel(InstanceKey("top", 3306), source_server_id=77)
+    source = replace(SOURCE, **facts, channels=(above,), mariadb_gtid_state=MariadbGtidState("0-77-3", "0-77-3"))
+    twin = replace(replica("1"), **facts, server_id=77, mariadb_gtid_state=MariadbGtidState("0-77-3", ""))
+    detector, subjects = MissedTransactions(), []
+    for second, server_id in ((0, 77), (5, 77), (6, 78), (30, 78), (40, 78)):
+        detector.record_reading(replace(twin, server_id=server_id), source, NOW + timedelta(seconds=second))
+        shortfall = detector.get_shortfall(twin.key)
+        subjects.append(shortfall and shortfall.subject)
+    assert subjects == [None, "", "77", "77", None]
