@@ -21,7 +21,6 @@ from services.discovery.comparisons import Comparer
 from services.discovery.core.clusters.classification import Classifiers
 from services.discovery.core.model import (
     AccountRefused,
-    AmbiguousCluster,
     DirectoryEntry,
     EndpointIgnored,
     InstanceNotRead,
@@ -49,14 +48,14 @@ from services.discovery.publisher import Publisher
 from services.discovery.settings import DiscoverySettings
 from services.shared.registry.items import Registry
 from services.shared.replication.readiness import readiness_of
-from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown
+from services.shared.runtime.errors import AmbiguousCluster, ClusterUnknown, InstanceUnknown
 from services.shared.runtime.system import in_thread
 from services.shared.runtime.watching import Watcher
-from services.shared.topology.instance import Instance, cluster_of_member
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, SuspicionCause
 from services.shared.topology.shortfall import OF_SCHEMA
-from services.shared.topology.snapshot import Cluster, TopologySnapshot
+from services.shared.topology.snapshot import Cluster, TopologySnapshot, clusters_named
 
 _PLACE: Final = attrgetter("place")
 FOLLOW_UP_S: Final = 0.5
@@ -354,15 +353,12 @@ class DiscoveryApp:
         return sorted(self._topology.clusters.values(), key=lambda cluster: (cluster.alias, cluster.cluster_id))
 
     def _cluster_id(self, cluster: str) -> str:
-        if cluster in self._topology.clusters:
-            return cluster
-        named = sorted(known.cluster_id for known in self._topology.clusters.values() if known.alias == cluster)
+        named = clusters_named(cluster, self._topology.clusters, self._topology.instances)
         if len(named) > 1:
             raise AmbiguousCluster(cluster, ", ".join(named))
-        cluster_id = named[0] if named else cluster_of_member(cluster, self._topology.instances)
-        if not cluster_id:
+        if not named:
             raise ClusterUnknown(cluster)
-        return cluster_id
+        return named[0]
 
     def snapshot(self, cluster: str = "") -> TopologySnapshot:
         """Return the current topology of one cluster (id or exact alias) or of all (empty).

@@ -21,7 +21,6 @@ from services.discovery.convert import (
 )
 from services.discovery.core.model import (
     AccountRefused,
-    AmbiguousCluster,
     EndpointIgnored,
     InstanceNotRead,
     InstanceUnreachable,
@@ -59,7 +58,6 @@ ERRORS: Final[ErrorTable] = {
     AccountRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "ACCESS_DENIED"),
     InstanceNotRead: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "INSTANCE_NOT_READ"),
     NameNotResolved: ErrorRule(grpc.StatusCode.UNAVAILABLE, "NAME_NOT_RESOLVED"),
-    AmbiguousCluster: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "AMBIGUOUS_CLUSTER"),
     EndpointIgnored: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "ENDPOINT_IGNORED"),
     TopologyTooLarge: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOPOLOGY_TOO_LARGE"),
     HistoryExpired: ErrorRule(grpc.StatusCode.OUT_OF_RANGE, "HISTORY_EXPIRED"),
@@ -193,7 +191,9 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         return status_to_proto(self._app.status())
 
     async def ListClusters(self, request: pb.ListClustersRequest, context: Context) -> pb.ListClustersResponse:
-        """Return one page of clusters."""
+        """Return one page of clusters, without verdicts: recovery adds them."""
+        if request.min_verdict:
+            raise InvalidField("min_verdict", "needs the verdicts of recovery: call its port, normally 14053")
         page, next_token = page_of(
             self._app.clusters(),
             lambda cluster: (cluster.alias, cluster.cluster_id),

@@ -34,6 +34,7 @@ from protobuf.wkt import Any as WireAny
 from protobuf.wkt import Struct
 
 from services.gateway.http import JSON, MAX_BODY, Receive, Scope, Send, read_body, while_connected
+from services.shared.runtime.rpc.contract import LIST_CLUSTERS, process_of
 from services.shared.runtime.rpc.status import details_of
 from services.shared.runtime.security.callers import PRESENTED_CALLER, CallerCredentials
 from services.shared.runtime.security.roles import REQUIRED, Role, is_public
@@ -355,7 +356,7 @@ def _methods_of(service: str) -> Iterator[Method]:
             continue
         yield Method(
             path,
-            package.split(".")[1],
+            "recovery" if path == LIST_CLUSTERS else process_of(path),
             REQUIRED[path],
             message_factory.GetMessageClass(method.input_type),
             message_factory.GetMessageClass(method.output_type),

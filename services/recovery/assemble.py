@@ -27,17 +27,16 @@ from primacy.recovery.v1 import (
 
 from services.recovery.api.agent_server import AgentRenewals, AgentServicer
 from services.recovery.api.cluster_server import CLUSTER_SERVICE_NAME, ClusterServicer
+from services.recovery.api.health_server import HEALTH_SERVICE_NAME, HealthServicer, cluster_list_handler
 from services.recovery.api.planned_work_server import PLANNED_WORK_SERVICE_NAME, PlannedWorkServicer
 from services.recovery.api.proxysql_preview import preview
 from services.recovery.api.recovery_server import (
     ERROR_DOMAIN,
     ERRORS,
     FORWARD_WITHIN_S,
-    HEALTH_SERVICE_NAME,
     NOTIFICATION_SERVICE_NAME,
     SERVICE_NAME,
     TOPOLOGY_SERVICE_NAME,
-    HealthServicer,
     NodeReportServicer,
     NotificationServicer,
     RecoveryServicer,
@@ -380,6 +379,7 @@ class _Parts:
         cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(self.records, self.forgetting), server)
         agent_pb2_grpc.add_AgentServiceServicer_to_server(self.agents, server)
         health_pb2_grpc.add_HealthServiceServicer_to_server(health, server)
+        server.add_generic_rpc_handlers([cluster_list_handler(self.health, self.monitoring.list_clusters)])
         node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(reports, server)
         notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server)
 

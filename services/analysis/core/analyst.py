@@ -52,7 +52,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import STALE_AFTER
 from services.shared.topology.reading_update import renewed
-from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.snapshot import TopologySnapshot, clusters_named
 
 TopologyEvent = TopologySnapshot | TopologyDelta | TopologyProgress
 
@@ -318,7 +318,7 @@ class Analyst:
 
     def clusters_named(self, name: str) -> tuple[str, ...]:
         """Return the ids of the clusters with this id or exact alias."""
-        return self._view.clusters_named(name)
+        return clusters_named(name, self._view.clusters, self._view.instances)
 
     def analysed_members(self, cluster_id: str) -> tuple[InstanceKey, ...]:
         """Return the instances of a cluster that are analysed or have a finding, by endpoint."""

@@ -30,7 +30,7 @@ from services.shared.replication.upstreams import written_by
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.gtid import GtidSet
-from services.shared.topology.instance import Instance, cluster_of_member
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import GroupMemberState
@@ -164,13 +164,6 @@ class TopologyView:
 
     def members(self, cluster_id: str) -> tuple[InstanceKey, ...]:
         return tuple(sorted(self._members.get(cluster_id, ())))
-
-    def clusters_named(self, name: str) -> tuple[str, ...]:
-        """Return the ids of the clusters with this id, else this exact alias, else a server at this `host:port`."""
-        if name in self.clusters:
-            return (name,)
-        named = sorted(cluster.cluster_id for cluster in self.clusters.values() if cluster.alias == name)
-        return tuple(named or filter(None, (cluster_of_member(name, self.instances),)))
 
     def alias(self, cluster_id: str) -> str:
         """Return the alias of a cluster; empty if the cluster is unknown."""

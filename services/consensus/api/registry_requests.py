@@ -346,7 +346,8 @@ def item_from_request(kind: Kind, request: Any, required: Collection[str], ignor
 
 def cluster_field(message: Any) -> str:
     """Return the field that names a cluster: `cluster` in a request, `cluster_id` in an item such as a policy."""
-    return "cluster" if "cluster" in message.DESCRIPTOR.fields_by_name else "cluster_id"
+    fields = message.DESCRIPTOR.fields_by_name
+    return "cluster" if "cluster" in fields and "cluster_id" not in fields else "cluster_id"
 
 
 def _source(kind: Kind, request: Any) -> tuple[Any, str]:

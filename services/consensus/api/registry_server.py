@@ -255,6 +255,8 @@ def _resolve_alias(app: ConsensusApp, request: Any) -> str:
     endpoint: that server may belong to another cluster by now.
     """
     scope, machine = getattr(request, "policy", request), app.loop.machine
+    if isinstance(scope, registry_pb2.Policy) and scope.HasField("cluster"):
+        scope.cluster_id = scope.cluster  # This clears `cluster`, which is never stored.
     name: str = getattr(scope, cluster_field(scope), "")
     if not name or is_endpoint(name):
         return name

@@ -217,17 +217,6 @@ class TopologyTooLarge(DomainError):
 
 
 @dataclass
-class AmbiguousCluster(DomainError):
-    """More than one cluster has this alias."""
-
-    alias: str
-    cluster_ids: str
-
-    def __str__(self) -> str:
-        return f"several clusters have the alias {self.alias}: {self.cluster_ids}; use an id"
-
-
-@dataclass
 class EndpointIgnored(DomainError):
     """A filter of the operator excludes an endpoint from probes."""
 

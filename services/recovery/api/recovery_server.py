@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import aclosing, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, Final
 
 import grpc
-from google.protobuf.field_mask_pb2 import FieldMask
 from google.protobuf.message import Message
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
 from primacy.consensus.v1.registry_pb2 import Policy
-from primacy.recovery.v1 import health_pb2, health_pb2_grpc, node_report_pb2, node_report_pb2_grpc
+from primacy.recovery.v1 import node_report_pb2, node_report_pb2_grpc
 from primacy.recovery.v1 import notification_pb2 as notification_pb
 from primacy.recovery.v1 import notification_pb2_grpc as notification_pb_grpc
 from primacy.recovery.v1 import policy_pb2 as policy_pb
@@ -31,24 +30,22 @@ from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.decision.attempts import Attempt
 from services.recovery.export.errors import ExportFailed, ExportUnknown
-from services.recovery.health.monitor import HealthMonitor
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
-from services.shared.advice.convert import advice_to_proto
 from services.shared.mapping import duration_from_proto, time_to_proto
 from services.shared.registry.policy import values_of
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
-    ClusterUnknown,
     DependencyUnavailable,
     DomainError,
     EpochChanged,
+    InvalidField,
     NotLeader,
     RecordChanged,
 )
 from services.shared.runtime.rpc.forwarding import NEVER, Carry, Forwarded
-from services.shared.runtime.rpc.paging import MAX_PAGE_SIZE, Place, page_of
-from services.shared.runtime.rpc.requests import key_from_request, words_from_request
+from services.shared.runtime.rpc.paging import Place, page_of
+from services.shared.runtime.rpc.requests import key_from_request
 from services.shared.runtime.rpc.status import ErrorRule, ErrorTable, rule_of, transport_message
 from services.shared.runtime.security.callers import forwarded_caller
 from services.shared.runtime.telemetry.trace_context import trace_metadata
@@ -56,9 +53,7 @@ from services.shared.topology.key import InstanceKey
 
 SERVICE_NAME: Final = "primacy.recovery.v1.RecoveryService"
 NOTIFICATION_SERVICE_NAME: Final = "primacy.recovery.v1.NotificationService"
-HEALTH_SERVICE_NAME: Final = "primacy.recovery.v1.HealthService"
 ERROR_DOMAIN: Final = "recovery.primacy"
-_BASIC_HEALTH: Final = FieldMask(paths=["cluster_id", "name", "primary", "verdict", "cause", "story"])
 
 
 def _refusals(error: DomainError) -> tuple[Message, ...]:
@@ -110,81 +105,6 @@ class NotificationServicer(notification_pb_grpc.NotificationServiceServicer):
         )
 
 
-class HealthServicer(health_pb2_grpc.HealthServiceServicer):
-    """Serves the verdict of this node; no call is forwarded to the leader."""
-
-    def __init__(
-        self,
-        monitor: HealthMonitor,
-        cluster_of: Callable[[str], str],
-        forget_router: Callable[[str], Awaitable[None]],
-        preview_proxysql: Callable[[health_pb2.PreviewProxysqlRequest], Awaitable[health_pb2.PreviewProxysqlResponse]],
-        check_logins: Callable[[str], Awaitable[None]],
-    ) -> None:
-        self._monitor = monitor
-        self._cluster_of = cluster_of
-        self._forget_router = forget_router
-        self._preview_proxysql = preview_proxysql
-        self._check_logins = check_logins
-
-    async def Advise(self, request: health_pb2.AdviseRequest, context: Any) -> health_pb2.AdviseResponse:
-        problems = convert_requests.problems_from_request(request)
-        await self._monitor.refresh()
-        advice = await self._monitor.advise(problems)
-        return health_pb2.AdviseResponse(advice=map(advice_to_proto, advice))
-
-    async def ForgetRouter(
-        self, request: health_pb2.ForgetRouterRequest, context: Any
-    ) -> health_pb2.ForgetRouterResponse:
-        await self._forget_router(words_from_request(request.name, "name"))
-        return health_pb2.ForgetRouterResponse()
-
-    async def PreviewProxysql(
-        self, request: health_pb2.PreviewProxysqlRequest, context: Any
-    ) -> health_pb2.PreviewProxysqlResponse:
-        return await self._preview_proxysql(request)
-
-    async def GetHealth(self, request: health_pb2.GetHealthRequest, context: Any) -> health_pb2.GetHealthResponse:
-        await self._monitor.refresh()
-        if request.check_logins and request.cluster:
-            await self._check_logins(self._named(request.cluster)[0].cluster_id)
-            await self._monitor.refresh()
-        clusters = self._named(request.cluster) if request.cluster else list(self._monitor.clusters.values())
-        size = request.page_size or MAX_PAGE_SIZE
-        page, following = page_of(clusters, lambda cluster: (cluster.cluster_id,), size, request.page_token)
-        response = health_pb2.GetHealthResponse(fleet=self._monitor.fleet, clusters=page, next_page_token=following)
-        if request.with_routers:
-            response.routers.extend(self._monitor.routers())
-        if request.with_lag_history and request.cluster:
-            response.lag_history.extend(self._monitor.lag_history(clusters[0].cluster_id))
-            response.write_history.extend(self._monitor.write_history(clusters[0].cluster_id))
-        return response
-
-    def _named(self, name: str) -> list[health_pb2.ClusterHealth]:
-        clusters = self._monitor.clusters
-        if named := [cluster for cluster in clusters.values() if cluster.name == name]:
-            return named
-        if (cluster := clusters.get(self._cluster_of(name))) is None:
-            raise ClusterUnknown(name)
-        return [cluster]
-
-    async def WatchHealth(
-        self, request: health_pb2.WatchHealthRequest, context: Any
-    ) -> AsyncIterator[health_pb2.WatchHealthResponse]:
-        async with aclosing(self._monitor.watch()) as changes:
-            async for change in changes:
-                yield change if request.view == health_pb2.HEALTH_VIEW_FULL else _in_basic_view(change)
-
-
-def _in_basic_view(change: health_pb2.WatchHealthResponse) -> health_pb2.WatchHealthResponse:
-    """Return a shortened copy: all watchers share the original."""
-    basic = health_pb2.WatchHealthResponse(fleet=change.fleet, removed_cluster_ids=change.removed_cluster_ids)
-    del basic.fleet.conditions[:]
-    for cluster in change.changed:
-        _BASIC_HEALTH.MergeMessage(cluster, basic.changed.add())
-    return basic
-
-
 class NodeReportServicer(node_report_pb2_grpc.NodeReportServiceServicer):
     """Serves the evidence of this node to the other nodes."""
 
@@ -215,6 +135,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         self._app = app
 
     async def Plan(self, request: pb.PlanRequest, context: Any) -> pb.PlanResponse:
+        _name_primary(request, self._app.requests)
         given = convert_requests.fields_from_request(request, "instance")
         failed, kind, successor = given["instance"], given["kind"], given.get("successor")
         if kind is RecoveryKind.RECONCILE:
@@ -380,6 +301,14 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         return convert.standing_to_proto(standing)
 
 
+def _name_primary(request: pb.PlanRequest | topology_pb.ConfigureServersRequest, requests: Requests) -> None:
+    """Replace the cluster in a request with its primary."""
+    if request.cluster:
+        if request.instance:
+            raise InvalidField("cluster", "is given together with `instance`; give one of them")
+        request.instance, request.cluster = str(requests.primary_key(request.cluster)), ""
+
+
 def _newest_first(recovery: Recovery) -> Place:
     began = recovery.start_time
     return -int(began.timestamp() * 1e6) if began is not None else 0, recovery.recovery_id
@@ -395,6 +324,8 @@ def topology_servicer(requests: Requests) -> topology_pb_grpc.TopologyServiceSer
         response = getattr(topology_pb, f"{name}Response")
 
         async def method(_: Any, message: Any, context: Any) -> Any:
+            if isinstance(message, topology_pb.ConfigureServersRequest):
+                _name_primary(message, requests)
             if isinstance(message, topology_pb.EnableClusterGtidRequest):
                 request = convert_requests.gtid_request_from_proto(message, requests.primary_key)
             else:

@@ -7,9 +7,10 @@ from typing import Final
 
 import grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
-from primacy.topology.v1.topology_pb2 import SchemaComparison
+from primacy.topology.v1.topology_pb2 import Cluster, SchemaComparison
 
 from services.shared.runtime.errors import DependencyUnavailable
+from services.shared.runtime.rpc.paging import MAX_PAGE_SIZE
 from services.shared.runtime.rpc.status import parse_error
 from services.shared.runtime.security.callers import forwarded_caller
 from services.shared.topology.convert import instance_from_proto
@@ -38,6 +39,18 @@ class DiscoveryClient:
                 return False
             raise DependencyUnavailable("discovery", parse_error(error).message) from None
         return True
+
+    async def list_clusters(self) -> Sequence[Cluster]:
+        request, clusters = discovery_pb2.ListClustersRequest(page_size=MAX_PAGE_SIZE), list[Cluster]()
+        while True:
+            try:
+                page = await self._stub.ListClusters(request, timeout=_TIMEOUT_S)
+            except grpc.aio.AioRpcError as error:
+                raise DependencyUnavailable("discovery", parse_error(error).message) from None
+            clusters += page.clusters
+            if not page.next_page_token:
+                return clusters
+            request.page_token = page.next_page_token
 
     async def read_schemas(self, cluster_id: str) -> Sequence[SchemaComparison]:
         """Compare the schemas of a cluster now. After a timeout, discovery still completes that for its readiness."""

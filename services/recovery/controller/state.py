@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from itertools import chain
 from typing import Final, Generic, TypeVar
 
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
@@ -38,13 +39,13 @@ from services.recovery.core.rules.decision.attempts import MATCH_ALL, RecoveryFi
 from services.shared.group.record import Pause
 from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now
-from services.shared.runtime.errors import ClusterUnknown, InvalidField, RecoveryUnknown
+from services.shared.runtime.errors import AmbiguousCluster, ClusterUnknown, InvalidField, RecoveryUnknown
 from services.shared.topology.findings import FindingKind
-from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
+from services.shared.topology.instance import Instance, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import ReadingUpdate, renewed
 from services.shared.topology.role import Role
-from services.shared.topology.snapshot import Cluster, SnapshotChanges, TopologySnapshot
+from services.shared.topology.snapshot import Cluster, SnapshotChanges, TopologySnapshot, clusters_named
 from services.shared.topology.value import altered
 
 T = TypeVar("T")
@@ -602,17 +603,18 @@ class NodeState:
         """Return the ID of a cluster, given its ID, its exact alias or `host:port` of any member; empty stays empty."""
         if not name or name in self.snapshot.clusters:
             return name
-        aliases = {record.recovery.cluster_alias: record.recovery.cluster_id for record in self.records.values()}
-        aliases.update({cluster.alias: cluster.cluster_id for cluster in self.snapshot.clusters.values()})
-        known = {record.recovery.cluster_id for record in self.records.values()}
         if (holder := self.with_subcluster(name)) is not None:
             if name in (holder.active_subcluster, self.alias_of(holder)):
                 return holder.cluster_id
             raise InvalidField("cluster", f"{name} is a standby of {self.alias_of(holder)}: name that cluster")
-        if name in aliases:
-            return aliases[name]
-        cluster_id = name if name in known else cluster_of_member(name, self.snapshot.instances)
-        if cluster_id:
+        named = clusters_named(name, self.snapshot.clusters, self.snapshot.instances)
+        if len(named) > 1:
+            raise AmbiguousCluster(name, ", ".join(named))
+        recoveries = (record.recovery for record in reversed(self.records.values()))
+        former = (
+            recovery.cluster_id for recovery in recoveries if name in (recovery.cluster_id, recovery.cluster_alias)
+        )
+        if cluster_id := next(chain(named, former), ""):
             return cluster_id
         raise ClusterUnknown(name)
 

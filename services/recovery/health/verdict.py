@@ -231,7 +231,12 @@ def build_cluster_health(cluster_id: str, name: str, conditions: Sequence[Condit
 
 def format_headline(cluster: pb.ClusterHealth) -> str:
     """Return a cluster in one line: its name, the present, and the first reason."""
-    return " ".join((f"{heading_of(cluster.name, cluster.primary)}:", cluster.story.now, *cluster.story.why[:1]))
+    return f"{heading_of(cluster.name, cluster.primary)}: {format_present(cluster)}"
+
+
+def format_present(cluster: pb.ClusterHealth) -> str:
+    """Return what applications experience, and the first reason."""
+    return " ".join((cluster.story.now, *cluster.story.why[:1]))
 
 
 def _summarize_healthy_fleet(clusters: Collection[pb.ClusterHealth]) -> str:

@@ -161,6 +161,7 @@ def change_request_from_proto(message: Message) -> ChangeRequest:
     given = fields_from_request(message, "instance", *(() if kind is ChangeKind.REPOINT else ("source",)))
     del given["validate_only"]
     given.pop("enabled", None)
+    given.pop("cluster", None)
     return ChangeRequest(kind, target=given.pop("source", None), **given)
 
 

@@ -83,6 +83,17 @@ class ClusterUnknown(DomainError):
 
 
 @dataclass
+class AmbiguousCluster(DomainError):
+    """More than one cluster has this alias."""
+
+    alias: str
+    cluster_ids: str
+
+    def __str__(self) -> str:
+        return f"several clusters have the alias {self.alias}: {self.cluster_ids}; use an id"
+
+
+@dataclass
 class RecoveryUnknown(DomainError):
     """There is no recovery with this id."""
 

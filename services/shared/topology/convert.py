@@ -40,7 +40,7 @@ channel_to_proto, channel_from_proto = mapping(ReplicationChannel, pb.Replicatio
 upstream_to_proto, upstream_from_proto = mapping(Upstream, pb.Upstream)
 instance_to_proto, instance_from_proto = mapping(Instance, pb.Instance)
 reading_update_to_proto, reading_update_from_proto = mapping(ReadingUpdate, discovery_pb2.ReadingUpdate)
-cluster_to_proto, cluster_from_proto = mapping(Cluster, pb.Cluster)
+cluster_to_proto, cluster_from_proto = mapping(Cluster, pb.Cluster, without=("verdict", "problem"))
 
 
 def snapshot_to_proto(snapshot: TopologySnapshot) -> pb.TopologySnapshot:

@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from services.shared.topology.channel import Upstream
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
 
 
@@ -226,3 +226,16 @@ class SnapshotChanges:
             return
         known = dict(self._snapshot.clusters) if self._clusters is None else self._clusters
         self._clusters = {name: cluster for name, cluster in known.items() if name not in removed} | newer
+
+
+def clusters_named(
+    name: str, clusters: Mapping[str, Cluster], instances: Mapping[InstanceKey, Instance]
+) -> tuple[str, ...]:
+    """Return the ids of the clusters that a request names: by id, else by exact alias, else by a server's `host:port`.
+
+    There are several if the servers of two clusters report the same alias, as a restored copy of a database does.
+    """
+    if name in clusters:
+        return (name,)
+    named = sorted(cluster.cluster_id for cluster in clusters.values() if cluster.alias == name)
+    return tuple(named or filter(None, (cluster_of_member(name, instances),)))

@@ -14,6 +14,7 @@ from typing import Any
 import grpc
 import pytest
 from primacy.consensus.v1 import primary_pb2, registry_pb2
+from primacy.discovery.v1.discovery_pb2 import ListClustersRequest
 
 from lab import Lab
 from lab.eventually import eventually
@@ -71,7 +72,7 @@ async def _topology(node: SuiteNode, messages: list[Any]) -> None:
         for cluster_id in delta.removed_cluster_ids:
             clusters.pop(cluster_id, None)
     _assert_same(instances.values(), (await _call(node, "ListInstances", view="INSTANCE_VIEW_FULL")).instances)
-    _assert_same(clusters.values(), (await _call(node, "ListClusters")).clusters)
+    _assert_same(clusters.values(), (await node.discovery.ListClusters(ListClustersRequest())).clusters)
 
 
 def _sum_by_instance(messages: list[Any]) -> list[Any]:

@@ -12,6 +12,8 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 
 from services.shared.runtime.security.roles import INTERNAL_SERVICES, is_public
 
+LIST_CLUSTERS: Final = "/primacy.discovery.v1.DiscoveryService/ListClusters"
+"""Recovery serves this method too, and adds the verdicts."""
 _CHILDREN: Final = {
     "FileDescriptorProto": ("message_type", "enum_type", "service", "extension"),
     "DescriptorProto": ("field", "nested_type", "enum_type", "oneof_decl"),

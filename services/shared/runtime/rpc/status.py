@@ -83,6 +83,7 @@ COMMON_ERRORS: Final[ErrorTable] = {
     errors.InvalidField: ErrorRule(grpc.StatusCode.INVALID_ARGUMENT, "INVALID_FIELD", _bad_request),
     errors.InstanceUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "INSTANCE_UNKNOWN"),
     errors.ClusterUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "CLUSTER_UNKNOWN"),
+    errors.AmbiguousCluster: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "AMBIGUOUS_CLUSTER"),
     errors.RecoveryUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "RECOVERY_UNKNOWN"),
     errors.NotLeader: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NOT_LEADER"),
     errors.UpgradeUnfinished: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "UPGRADE_UNFINISHED"),

@@ -17,7 +17,7 @@ from primacy.recovery.v1 import node_report_pb2
 from lab.nodes.registry_items import policy_item
 from services.ctl.text import plain
 from services.ctl.views.status import health_lines
-from services.recovery.api.recovery_server import HealthServicer
+from services.recovery.api.health_server import HealthServicer
 from services.recovery.clients.node_files import hook_problems
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
