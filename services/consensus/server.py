@@ -71,7 +71,6 @@ ERRORS: Final[ErrorTable] = {
     errors.KeyRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "KEY_REFUSED"),
     errors.RegistryFull: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "REGISTRY_FULL"),
     errors.AliasTaken: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "ALIAS_TAKEN"),
-    errors.RequestIdReused: ErrorRule(grpc.StatusCode.ALREADY_EXISTS, "REQUEST_ID_REUSED"),
     errors.Overloaded: ErrorRule(grpc.StatusCode.UNAVAILABLE, "OVERLOADED", _RETRY),
     errors.CommandTooLarge: ErrorRule(grpc.StatusCode.INVALID_ARGUMENT, "COMMAND_TOO_LARGE"),
     errors.OutcomeUnknown: ErrorRule(grpc.StatusCode.UNAVAILABLE, "OUTCOME_UNKNOWN", _RETRY),

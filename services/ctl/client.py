@@ -72,6 +72,7 @@ class Call(Generic[T]):
 
     service: Service
     make: Callable[[grpc.aio.Channel, float], Awaitable[T]]
+    request: Any = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +96,7 @@ class Api(Generic[StubT]):
         return Call(
             self.service,
             lambda channel, timeout_s: method(self.stub(channel))(request, timeout=timeout_s, metadata=metadata),
+            request,
         )
 
     def stream(self, method: StreamMethod[StubT, RequestT, T], request: RequestT) -> StreamCall[T]:

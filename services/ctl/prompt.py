@@ -25,9 +25,3 @@ def confirm(question: str, *, default: bool = False) -> bool:
         raise CtlError("nothing was changed", Exit.REFUSED) from None
     finally:
         signal.signal(signal.SIGINT, handler)
-
-
-def confirm_destruction(output: OutputFormat, warning: str, *, skip: bool) -> None:
-    """At a terminal, say what a command destroys, and raise `CtlError` unless the user agrees."""
-    if not skip and can_ask(output) and not confirm(f"{warning} Continue?"):
-        raise CtlError("nothing was changed", Exit.REFUSED)

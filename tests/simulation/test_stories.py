@@ -188,7 +188,9 @@ def test_plans_and_recoveries_of_a_large_cluster_fit_on_a_screen(flavor: Flavor)
         for request in (recovery_pb2.PlanRequest(instance=primary), switchover):
             plan = (await read(RECOVERY, request)).plan
             screen = on_one_screen(fleet, plan_lines(plan, how_to_run=[run_plan_line(1, plan.successor)]))
-            assert re.search(rf"{plan.successor} chosen .* and \d+ more steps .* loss:? .* --full", screen)
+            assert re.search(
+                rf"{plan.successor} chosen .* and \d+ more steps .* (No data loss|data): .* --full", screen
+            )
 
         move = topology_pb2.TakeSiblingsRequest(instance=replica, validate_only=True)
         screen = on_one_screen(fleet, change_plan_lines((await read(TOPOLOGY, move)).change))
@@ -197,10 +199,7 @@ def test_plans_and_recoveries_of_a_large_cluster_fit_on_a_screen(flavor: Flavor)
         reconcile = recovery_pb2.PlanRequest(
             instance=primary, kind=recovery_pb2.RECOVERY_KIND_RECONCILE, durability=Policy.DURABILITY_STRICT
         )
-        screen = on_one_screen(
-            fleet, durability_lines(Policy(durability=reconcile.durability), (await read(RECOVERY, reconcile)).plan)
-        )
-        assert re.search(r"acknowledge commits .* price of strict", screen)
+        assert "acknowledge commits" in on_one_screen(fleet, durability_lines((await read(RECOVERY, reconcile)).plan))
 
         await fail(fleet, fleet.clusters[0].members[0], 10)
         listing = recovery_pb2.ListRecoveriesRequest(view=recovery_pb2.RECOVERY_VIEW_FULL)

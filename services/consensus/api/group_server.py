@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
@@ -17,8 +18,11 @@ from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.model import Configuration
 from services.consensus.group_changes import GroupChange, GroupChanges
 from services.shared.runtime.clock import until_tick_s
+from services.shared.runtime.errors import RequestIdReused
 from services.shared.runtime.rpc.progress import PROGRESS_S
-from services.shared.runtime.rpc.requests import fields_from_request
+from services.shared.runtime.rpc.requests import digest_of, fields_from_request
+
+_MAX_REQUEST_IDS: Final = 1_000
 
 
 class GroupServicer(pb_grpc.GroupServiceServicer):
@@ -29,6 +33,20 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         self._listed = listed
         self._app = app
         self._changes = changes
+        self._digests: dict[str, str] = {}
+
+    @contextmanager
+    def _binding_id(self, request: Any) -> Iterator[None]:
+        """Raise `RequestIdReused` if this leader has carried out a different request with the same id.
+
+        The log needs no ids, because a change of members names its goal, and so can be repeated on any leader.
+        """
+        request_id, digest = "" if request.validate_only else request.request_id.lower(), digest_of(request)
+        if self._digests.get(request_id, digest) != digest:
+            raise RequestIdReused(request_id)
+        yield
+        if request_id:
+            self._digests = dict([*self._digests.items(), (request_id, digest)][-_MAX_REQUEST_IDS:])
 
     async def GetStatus(self, request: pb.GetStatusRequest, context: Any) -> pb.GetStatusResponse:
         return status_to_proto(self._app, self._listed)
@@ -55,7 +73,8 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
     async def AddMember(self, request: pb.AddMemberRequest, context: Any) -> pb.AddMemberResponse:
         given = fields_from_request(request, "member", member=convert.learner_from_request)
         member = replace(convert.with_id(given["member"], given["request_id"]), auto_promote=request.auto_promote)
-        done = await self._changes.add(member, force=request.force, validate_only=request.validate_only)
+        with self._binding_id(request):
+            done = await self._changes.add(member, force=request.force, validate_only=request.validate_only)
         return pb.AddMemberResponse(
             members=convert.members_to_proto(done.configuration),
             configuration_index=done.index,
@@ -65,24 +84,27 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
 
     async def PromoteMember(self, request: pb.PromoteMemberRequest, context: Any) -> pb.PromoteMemberResponse:
         member_id = fields_from_request(request, member_id=convert.member_id_from_request)["member_id"]
-        done = await self._changes.promote(member_id, force=request.force, validate_only=request.validate_only)
+        with self._binding_id(request):
+            done = await self._changes.promote(member_id, force=request.force, validate_only=request.validate_only)
         return pb.PromoteMemberResponse(**_changed_to_proto(done))
 
     async def RemoveMember(self, request: pb.RemoveMemberRequest, context: Any) -> pb.RemoveMemberResponse:
         member_id = fields_from_request(request, member_id=convert.member_id_from_request)["member_id"]
-        done = await self._changes.remove(member_id, force=request.force, validate_only=request.validate_only)
+        with self._binding_id(request):
+            done = await self._changes.remove(member_id, force=request.force, validate_only=request.validate_only)
         return pb.RemoveMemberResponse(**_changed_to_proto(done))
 
     async def UpdateMember(self, request: pb.UpdateMemberRequest, context: Any) -> pb.UpdateMemberResponse:
         parse_member = partial(convert.changes_from_request, paths=request.update_mask.paths)
         changes = fields_from_request(request, "member", member=parse_member)["member"]
         is_conditional = request.HasField("expected_configuration_index")
-        done = await self._changes.update(
-            changes["member_id"],
-            lambda known: replace(known, **changes),
-            validate_only=request.validate_only,
-            expected_index=request.expected_configuration_index if is_conditional else None,
-        )
+        with self._binding_id(request):
+            done = await self._changes.update(
+                changes["member_id"],
+                lambda known: replace(known, **changes),
+                validate_only=request.validate_only,
+                expected_index=request.expected_configuration_index if is_conditional else None,
+            )
         return pb.UpdateMemberResponse(**_changed_to_proto(done))
 
     async def RaiseGroupVersion(

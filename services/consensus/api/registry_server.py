@@ -10,12 +10,13 @@ import asyncio
 import itertools
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import grpc
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
+from primacy.advice.v1.impact_pb2 import Impact
 from primacy.consensus.v1 import registry_pb2
 from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
@@ -38,6 +39,9 @@ from services.consensus.core.errors import IndexNotApplied
 from services.consensus.core.state.commands import RegistryCommand
 from services.consensus.core.state.registry import POLICY, TRUST_KINDS, Item, ItemKey, Registry
 from services.consensus.member_loop import MemberLoop
+from services.shared.narration.impact import require_confirmed
+from services.shared.narration.policies import describe_policy_change
+from services.shared.registry.items import Scope
 from services.shared.registry.policy import has_strict_timeout, require_supported, values_of
 from services.shared.runtime.clock import monotonic_s, until_tick_s
 from services.shared.runtime.errors import (
@@ -50,6 +54,7 @@ from services.shared.runtime.errors import (
 from services.shared.runtime.rpc.assembly import OpenChannel
 from services.shared.runtime.rpc.paging import page_of
 from services.shared.runtime.rpc.progress import PROGRESS_S, progress_interval_s
+from services.shared.runtime.rpc.requests import confirmed_of
 from services.shared.runtime.rpc.status import transport_message
 from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.system import new_uuid
@@ -295,13 +300,44 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
                 return await self._list(method, request)
             request.request_id = request.request_id or str(new_uuid())
             request.owner = request.owner or current_caller().name
-            if method.removes:
-                item = await self._write(remove_from_request(method.kind, request), request)
-            else:
-                item = await self.put(method.kind, request)
-            return method.response(**{method.field: item.value})
+            if method.kind.name == POLICY:
+                return await self._change_policy(method, request)
+            return method.response(**{method.field: (await self._change(method, request)).value})
 
         return serve
+
+    async def _change(self, method: ItemMethod, request: Any) -> Item:
+        if method.removes:
+            return await self._write(remove_from_request(method.kind, request), request)
+        return await self.put(method.kind, request)
+
+    async def _change_policy(self, method: ItemMethod, request: Any) -> Message:
+        """Write or delete a policy, and return it with the impact; raise `PlanChanged` if that was not confirmed."""
+        if request.validate_only or request.HasField("confirmed"):
+            dry_run = type(request)(validate_only=True)
+            dry_run.MergeFrom(request)
+            item = await self._change(method, dry_run)
+            impact = self._describe_policy(self._app.loop.machine.registry.get(POLICY, item.key), item, method)
+            if request.validate_only:
+                return method.response(policy=item.value, impact=impact)
+            require_confirmed(impact, confirmed_of(request))
+        key = key_of(method.kind, item_from_request(method.kind, request, method.kind.key))
+        replaced = self._app.loop.machine.registry.get(POLICY, key)
+        item = await self._change(method, request)
+        return method.response(policy=item.value, impact=self._describe_policy(replaced, item, method))
+
+    def _describe_policy(self, replaced: Item | None, item: Item, method: ItemMethod) -> Impact:
+        machine, scope = self._app.loop.machine, Scope.of(item.value)
+        view = machine.registry.policy_view(scope.cluster_id)
+        others = {other: policy for other, policy in view.policies.items() if other != scope}
+        before, after = (
+            replace(view, policies=others if own is None else {**others, scope: own.value})
+            for own in (replaced, None if method.removes else item)
+        )
+        named = machine.registry.get("cluster_name", scope.cluster_id)
+        published = machine.directory.get(scope.cluster_id)
+        alias = named.value.alias if named else published.alias if published else scope.cluster_id
+        return describe_policy_change(before, after, scope, alias or str(scope))
 
     async def put(self, kind: Kind, request: Any) -> Item:
         """Write an item; raise `InstanceUnknown` or `ClusterUnknown` for what is probably misspelled."""

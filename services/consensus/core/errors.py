@@ -110,16 +110,6 @@ class TooManyStops(DomainError):
 
 
 @dataclass
-class RequestIdReused(DomainError):
-    """The request id was already used for a different request."""
-
-    request_id: str
-
-    def __str__(self) -> str:
-        return f"request id {self.request_id} was already used for a different request; use a new one"
-
-
-@dataclass
 class Overloaded(DomainError):
     """The leader has too many uncommitted commands; nothing was written."""
 

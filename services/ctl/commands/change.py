@@ -38,9 +38,10 @@ from services.ctl.client import DISCOVERY, RECOVERY, TOPOLOGY, Call, expected_ep
 from services.ctl.commands.export import export
 from services.ctl.commands.findings import list_findings
 from services.ctl.commands.recoveries import Progress, follow
+from services.ctl.confirmation import confirm_plan
 from services.ctl.failure import CtlError, Exit
-from services.ctl.prompt import confirm_destruction
 from services.ctl.session import CommandSession, OptionGroup, command, continues, requester
+from services.ctl.text import line
 from services.ctl.views.plan import change_lines, change_plan_lines, errant_lines, run_plan_line
 
 
@@ -96,12 +97,13 @@ class Change(OptionGroup):
         """Parse the options; raise `CtlError` if the server or the request id is invalid."""
         return cls(parse_endpoint(instance), plan, full, reason, expect_epoch, parse_request_id(request_id))
 
-    async def run(self, session: ChangeSession, request: Any, result: str) -> Exit:
+    async def run(self, session: ChangeSession, request: Any, result: str, *, yes: bool = False) -> Exit:
         """Request a change or its plan, show it, and return the exit code.
 
         Args:
             request: A request of `TopologyService` with the fields that only it has; its type selects the method.
             result: The sentence after a success, with `{instance}` and `{source}`, which is the new source.
+            yes: Do not ask at a terminal, and so do not bind the change to a plan.
         """
         common = {"instance": self.instance, "reason": self.reason, "owner": requester()}
         request.MergeFrom(type(request)(request_id=self.request_id, validate_only=self.plan, **common))
@@ -109,6 +111,7 @@ class Change(OptionGroup):
         if self.plan:
             return await _show_plan(session, request, call, self.instance, self.epoch, full=self.full)
         request.expected_epoch = await expected_epoch(session.suite, self.instance, self.epoch)
+        await confirm_plan(session, call, attrgetter("change.impact"), skip=yes)
         progress = asyncio.create_task(self._show_progress(session))
         try:
             with continues(f"the change continues if it has started; `primacy history {self.request_id}` shows it"):
@@ -119,9 +122,7 @@ class Change(OptionGroup):
         finally:
             progress.cancel()
         sources = [step.source for step in change.steps if step.source] or [change.source]
-        sentence = result.format(instance=change.instance, source=sources[-1])
-        session.show(lambda: change_lines(change, sentence), change)
-        return _EXITS.get(change.state, Exit.REFUSED)
+        return _show_result(session, change, result.format(instance=change.instance, source=sources[-1]))
 
     async def _show_progress(self, session: ChangeSession) -> None:
         """Show the steps of the change until cancelled. Its record has the id of the request."""
@@ -136,6 +137,12 @@ class Change(OptionGroup):
                 progress.show(step for step in recovery.steps if step.state == step.STATE_RUNNING)
 
 
+def _show_result(session: ChangeSession, change: recovery_pb2.TopologyChange, sentence: str) -> Exit:
+    impact = change.impact
+    session.show(lambda: [line(impact.headline)] if impact.changes_nothing else change_lines(change, sentence), change)
+    return _EXITS.get(change.state, Exit.REFUSED)
+
+
 async def _show_plan(
     session: ChangeSession, request: Any, call: Call[Any], cluster: str, epoch: int | None, *, full: bool
 ) -> Exit:
@@ -146,7 +153,7 @@ async def _show_plan(
     if epoch is not None:
         request.expected_epoch = epoch
     planned: recovery_pb2.TopologyChange = (await session.suite.first(call)).change
-    how_to_run = [] if planned.refusal or epoch is None else [run_plan_line(epoch)]
+    how_to_run = [] if not planned.steps or epoch is None else [run_plan_line(epoch)]
     session.show(lambda: change_plan_lines(planned, how_to_run, full=full), planned)
     return Exit.REFUSED if planned.refusal else Exit.OK
 
@@ -265,14 +272,8 @@ async def purge_logs(
     yes: YesOption = False,
 ) -> Exit:
     """Purge binary logs that no member of the cluster needs, not even after a failover."""
-    which = f"before {keep_from}" if keep_from else "that no member needs"
-    warning = (
-        f"This deletes the binary logs of {change.instance} {which}; --plan lists them. A point-in-time recovery, or a"
-        " reader of the binary log that is not connected, may still need them."
-    )
-    confirm_destruction(session.output, warning, skip=yes or change.plan)
     request = pb.PurgeBinaryLogsRequest(oldest_log=keep_from)
-    return await change.run(session, request, "The old binary logs of {instance} are purged.")
+    return await change.run(session, request, "The old binary logs of {instance} are purged.", yes=yes)
 
 
 @command(timeout=_TIMEOUT)
@@ -342,10 +343,8 @@ async def skip(
     yes: YesOption = False,
 ) -> Exit:
     """Skip the transaction at which the applier stopped with an error."""
-    warning = f"{change.instance} will never apply that transaction, so its data may differ from the primary's."
-    confirm_destruction(session.output, warning, skip=yes or change.plan)
     request = pb.SkipTransactionRequest(**_waiting(channel, step_timeout))
-    return await change.run(session, request, "{instance} has skipped the transaction.")
+    return await change.run(session, request, "{instance} has skipped the transaction.", yes=yes)
 
 
 @command(replication, timeout=_TIMEOUT)
@@ -417,10 +416,8 @@ async def gtid(
 @command(replication, timeout=_TIMEOUT)
 async def reset(change: Change, session: ChangeSession, channel: ChannelOption = "", yes: YesOption = False) -> Exit:
     """Remove the source with its account and all settings; this cannot be undone."""
-    warning = f"This deletes the replication channel of {change.instance}, with its password and its relay logs."
-    confirm_destruction(session.output, warning, skip=yes or change.plan)
     request = pb.ResetReplicaRequest(channel=channel or None)
-    return await change.run(session, request, "The replication channel of {instance} was removed.")
+    return await change.run(session, request, "The replication channel of {instance} was removed.", yes=yes)
 
 
 @command(timeout="30s")
@@ -469,14 +466,14 @@ async def enable_gtid(
     progress, recovery_id = Progress(session), request.request_id
     with continues(f"the change continues if it has started; `primacy cancel {recovery_id}` stops it"):
         change: recovery_pb2.TopologyChange = (await session.suite.leader(call)).change
-        async for recovery in follow(session.suite, recovery_id, own_work=True):
-            change = recovery.change
-            progress.show(step for step in recovery.steps if step.state == step.STATE_RUNNING and step.wait)
+        if change.recovery_id:
+            async for recovery in follow(session.suite, recovery_id, own_work=True):
+                change = recovery.change
+                progress.show(step for step in recovery.steps if step.state == step.STATE_RUNNING and step.wait)
     result = f"All members of {cluster} now use GTIDs."
     if check_only:
         result = f"The members keep counting unsafe statements; `primacy cluster enable-gtid {cluster}` continues."
-    session.show(lambda: change_lines(change, result), change)
-    return _EXITS.get(change.state, Exit.REFUSED)
+    return _show_result(session, change, result)
 
 
 errant = typer.Typer(help="List, export or inject transactions that the primary lacks.", no_args_is_help=True)
@@ -523,4 +520,4 @@ async def inject(
     and on MariaDB, use `primacy server rebuild`.
     """
     result = "The primary now has empty transactions for the selected errant transactions of {instance}."
-    return await change.run(session, pb.InjectEmptyRequest(gtid_set=only, force=force), result)
+    return await change.run(session, pb.InjectEmptyRequest(gtid_set=only, force=force), result, yes=force)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Annotated, Any, Final
 
 import typer
@@ -16,12 +17,14 @@ from services.ctl.arguments import (
     ExpectEpochOption,
     PlanOption,
     ReasonOption,
+    YesOption,
     parse_endpoint,
     parse_optional_span,
     parse_request_id,
 )
 from services.ctl.client import CLUSTERS, RECOVERY, expected_epoch
 from services.ctl.commands.recoveries import Progress, follow, outcome
+from services.ctl.confirmation import confirm_plan, dry_run
 from services.ctl.failure import CtlError, Exit
 from services.ctl.prompt import can_ask, confirm
 from services.ctl.session import CommandSession, command, continues, requester
@@ -325,12 +328,14 @@ def offer_undoing(session: CommandSession[Any], effects: Sequence[str]) -> bool:
     return confirm("Undo these settings?")
 
 
-async def _forget(session: RecordSession, request: pb.ForgetMembersRequest, *, undo_settings: bool | None) -> None:
+async def _forget(
+    session: RecordSession, request: pb.ForgetMembersRequest, *, undo_settings: bool | None, yes: bool
+) -> None:
+    call = CLUSTERS.call(lambda stub: stub.ForgetMembers, request)
+    await confirm_plan(session, call, attrgetter("declaration.impact"), skip=yes or request.validate_only)
     if undo_settings is None and not request.validate_only and can_ask(session.output):
-        request.validate_only = True
-        dry_run = await session.suite.leader(CLUSTERS.call(lambda stub: stub.ForgetMembers, request))
-        request.validate_only = False
-        undo_settings = dry_run.settings_remain and offer_undoing(session, dry_run.declaration.effects)
+        planned = await dry_run(session, call)
+        undo_settings = planned.settings_remain and offer_undoing(session, planned.declaration.effects)
     request.owner, request.undo_settings = requester(), bool(undo_settings)
     await _declare(session, request)
 
@@ -341,6 +346,7 @@ async def forget_server(
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT")],
     undo_settings: UndoSettingsOption = None,
     reason: ReasonOption = "",
+    yes: YesOption = False,
     plan: PlanOption = False,
 ) -> None:
     """End the membership of a server, and stop monitoring it, even if it is a seed.
@@ -349,7 +355,7 @@ async def forget_server(
     replicates from its cluster, or is the primary.
     """
     request = pb.ForgetMembersRequest(instance=parse_endpoint(instance), reason=reason, validate_only=plan)
-    await _forget(session, request, undo_settings=undo_settings)
+    await _forget(session, request, undo_settings=undo_settings, yes=yes)
 
 
 @command(timeout="30s")
@@ -366,4 +372,4 @@ async def forget_cluster(
     next restart. `primacy discover` adds the servers again.
     """
     request = pb.ForgetMembersRequest(cluster=cluster, reason=reason, validate_only=plan)
-    await _forget(session, request, undo_settings=undo_settings)
+    await _forget(session, request, undo_settings=undo_settings, yes=False)

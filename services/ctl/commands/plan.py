@@ -42,7 +42,7 @@ async def show_plan(
     held_back = await _held_back(session.suite, request) if session.output is OutputFormat.TEXT else ""
     plan = (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
     session.show(lambda: plan_lines(plan, held_back, full=full), {"plan": plan})
-    return Exit.OK if plan.successor and not plan.refusal else Exit.REFUSED
+    return Exit.OK if (plan.successor and not plan.refusal) or plan.impact.changes_nothing else Exit.REFUSED
 
 
 async def _held_back(suite: Suite, request: recovery_pb2.PlanRequest) -> str:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
+from primacy.advice.v1.impact_pb2 import Impact
 from primacy.recovery.v1 import planned_work_pb2 as pb
 
 from services.ctl.arguments import (
@@ -27,11 +28,13 @@ from services.ctl.arguments import (
 )
 from services.ctl.client import PLANNED_WORK
 from services.ctl.commands.cluster import UndoSettingsOption, offer_undoing
+from services.ctl.confirmation import dry_run
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask
 from services.ctl.session import CommandSession, command, continues, requester
-from services.ctl.text import dim, good, line, strong
+from services.ctl.text import dim, good, line, strong, wrapped
+from services.ctl.views.impact import consequence_lines
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.config.values import parse_time
 from services.shared.runtime.system import new_uuid
@@ -63,6 +66,7 @@ class _Work:
         self._limit = wait_timeout
         self._limit_s = parse_seconds(wait_timeout) + soak_s
         self._has_begun = False
+        self._impact: Impact | None = None
         self.effects: list[str] = []
 
     async def until_idle(self, request: Any) -> Any:
@@ -74,6 +78,7 @@ class _Work:
             response = await self._call(request)
             new = [effect for effect in response.progress.effects if effect not in self.effects]
             self.effects += new
+            self._impact = response.progress.impact if response.progress.HasField("impact") else None
             self._session.show_progress(*map(line, new))
             if isinstance(request, pb.RollRequest) and response.HasField("roll"):
                 request.begin = False
@@ -103,8 +108,9 @@ class _Work:
         self.finish(summary, is_plan=getattr(request, "validate_only", False))
 
     def finish(self, summary: str, *, is_plan: bool = False) -> None:
-        lines = [line("plan; nothing was changed")] if is_plan else [line(good(summary))] if summary else []
-        self._session.show(lambda: lines, pb.Progress(done=True, effects=self.effects))
+        lines = [] if self._impact is None else wrapped(consequence_lines(self._impact))
+        lines += [line("plan; nothing was changed")] if is_plan else [line(good(summary))] if summary else []
+        self._session.show(lambda: lines, pb.Progress(done=True, effects=self.effects, impact=self._impact))
 
 
 def _scope(instance: str, host: str, site: str) -> dict[str, Any]:
@@ -318,10 +324,8 @@ async def retire(
         validate_only=plan,
     )
     if undo_settings is None and not plan and can_ask(session.output):
-        request.validate_only = True
-        dry_run = await session.suite.leader(PLANNED_WORK.call(lambda stub: stub.RetireServer, request))
-        request.validate_only = False
-        undo_settings = dry_run.settings_remain and offer_undoing(session, dry_run.progress.effects)
+        planned = await dry_run(session, PLANNED_WORK.call(lambda stub: stub.RetireServer, request))
+        undo_settings = planned.settings_remain and offer_undoing(session, planned.progress.effects)
     request.undo_settings = bool(undo_settings)
     await _Work(session, wait_timeout).complete(request, f"{request.instance} is retired, and may be switched off")
 

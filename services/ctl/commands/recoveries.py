@@ -5,27 +5,33 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator, Iterable, Sequence
-from typing import Annotated, Any, Final, TypedDict
+from operator import attrgetter
+from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 import typer
+from primacy.advice.v1.impact_pb2 import Impact
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import cluster_pb2, notification_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.ctl.arguments import (
+    PlanOption,
     ReasonOption,
     WaitOption,
     WaitTimeoutOption,
+    YesOption,
     names_instance,
     parse_endpoint,
     parse_seconds,
     parse_uuid,
 )
 from services.ctl.client import CLUSTERS, DISCOVERY, NOTIFICATIONS, RECOVERY, Suite, known_nodes
+from services.ctl.confirmation import confirm_plan, dry_run
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import PAGE_SIZE
 from services.ctl.session import CommandSession, command, continues, requester
-from services.ctl.text import Line, bad, good, line, strong, warn
+from services.ctl.text import Line, bad, good, line, strong, warn, wrapped
+from services.ctl.views.impact import impact_lines
 from services.ctl.views.plan import progress_line
 from services.ctl.views.recoveries import result_lines
 
@@ -152,6 +158,7 @@ class Acknowledged(TypedDict):
 
     count: int
     effects: Sequence[str]
+    impact: NotRequired[Impact]
 
 
 @command(timeout="10s")
@@ -177,14 +184,19 @@ async def acknowledge(
         bool, typer.Option("--same-data", help="You have compared or restored the rows of the member at HOST:PORT.")
     ] = False,
     owner: Annotated[str, typer.Option(help="Your name; default: USER@HOST.")] = "",
+    yes: YesOption = False,
+    plan: PlanOption = False,
 ) -> None:
     """Acknowledge recoveries, so that they do not block others.
 
     An acknowledged recovery no longer counts for the cooldown, as a failed attempt, or for the circuit breaker.
+    Transactions that it has lost are given up, so at a terminal it asks first.
     `primacy history ID` shows the name and the reason.
     """
     request = _request(target, cluster, everything=everything)
     request.owner, request.reason = owner or requester(), reason
+    if plan and (same_data or setback):
+        raise CtlError("--plan cannot be combined with --setback or --same-data", Exit.USAGE)
     if same_data:
         confirmation = cluster_pb2.ConfirmDataRequest(instance=parse_endpoint(target), reason=reason)
         declaration = (
@@ -204,11 +216,16 @@ async def acknowledge(
         request.recovery_id = await whole_id(session.suite, request.recovery_id)
     # Without an ID, a repetition would also acknowledge a recovery that was registered in between.
     call = RECOVERY.call(lambda stub: stub.Acknowledge, request)
-    answer = await session.suite.leader(call, is_repeatable=bool(request.recovery_id))
-    session.show(
-        lambda: [line(_ACKNOWLEDGED.get(answer.count, f"{answer.count} recoveries were acknowledged."))],
-        {"count": answer.count, "effects": []},
-    )
+    if plan:
+        answer = await dry_run(session, call)
+        lines = wrapped([*impact_lines(answer.impact), line("plan; nothing was changed")])
+    else:
+        await confirm_plan(session, call, attrgetter("impact"), skip=yes)
+        answer = await session.suite.leader(call, is_repeatable=bool(request.recovery_id))
+        unseen = () if request.HasField("confirmed") else answer.impact.gives_up
+        lines = wrapped([line(consequence.text) for consequence in unseen])
+        lines.append(line(_ACKNOWLEDGED.get(answer.count, f"{answer.count} recoveries were acknowledged.")))
+    session.show(lambda: lines, {"count": answer.count, "effects": [], "impact": answer.impact})
 
 
 _ACKNOWLEDGED: Final = {0: "No recovery was left to acknowledge.", 1: "One recovery was acknowledged."}
@@ -240,18 +257,28 @@ async def cancel(
     session: CommandSession[RecoveryOrPlan],
     recovery_id: Annotated[str, typer.Argument(metavar="ID", help="Id of a recovery; `primacy history` lists them.")],
     reason: ReasonOption = "",
+    yes: YesOption = False,
+    plan: PlanOption = False,
     wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "1m",
 ) -> Exit:
     """Cancel a recovery before a new primary is promoted, and undo its changes.
 
+    A rebuild whose copy has begun does not get its old data back; --plan shows what a cancellation leaves.
     The rollback starts when the running step has ended. Refused with exit code 1 if the promotion has already started.
     Exit code 0 if the recovery was cancelled, 5 if it ended in another way.
     """
     wait_s = parse_seconds(wait_timeout)
     request = pb.CancelRecoveryRequest(owner=requester(), reason=reason)
     request.recovery_id = await whole_id(session.suite, recovery_id)
-    recovery = (await session.suite.leader(RECOVERY.call(lambda stub: stub.CancelRecovery, request))).recovery
+    call = RECOVERY.call(lambda stub: stub.CancelRecovery, request)
+    if plan:
+        impact = (await dry_run(session, call)).impact
+        lines = wrapped([*impact_lines(impact), line("plan; nothing was changed")])
+        session.show(lambda: lines, {"plan": pb.Plan(impact=impact)})
+        return Exit.OK
+    await confirm_plan(session, call, attrgetter("impact"), skip=yes)
+    recovery = (await session.suite.leader(call)).recovery
     if not wait:
         session.show(
             lambda: [line("Recovery ", strong(recovery.recovery_id), " is being rolled back.")], {"recovery": recovery}

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import copy
-from typing import Annotated, Any, TypeVar
+from contextlib import suppress
+from operator import attrgetter
+from typing import Annotated, Any
 
 import typer
 from primacy.consensus.v1 import primary_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
-from primacy.recovery.v1 import recovery_pb2_grpc
 
 from services.ctl.arguments import (
     CatchUpOption,
@@ -29,16 +29,16 @@ from services.ctl.arguments import (
     parse_request_id,
     parse_seconds,
 )
-from services.ctl.client import PRIMARIES, RECOVERY, Method, Suite, expected_epoch
+from services.ctl.client import PRIMARIES, RECOVERY, Call, Suite, expected_epoch
 from services.ctl.commands.plan import KINDS, show_offline_plan, show_plan
 from services.ctl.commands.recoveries import RecoveryOrPlan, show_started
+from services.ctl.confirmation import bind, confirm_plan, dry_run
 from services.ctl.failure import CtlError, Exit
-from services.ctl.prompt import confirm_destruction
+from services.ctl.prompt import can_ask
 from services.ctl.session import CommandSession, command, requester
-from services.ctl.text import line, strong
-from services.ctl.views.plan import plan_lines, run_plan_line, warning_lines
-
-_RequestT = TypeVar("_RequestT", bound=pb.StartSwitchoverRequest | pb.StartFailoverRequest)
+from services.ctl.views.impact import impact_lines
+from services.ctl.views.plan import plan_lines, run_plan_line
+from services.shared.narration.impact import gives_up_data
 
 ExpectSuccessorOption = Annotated[
     str,
@@ -106,10 +106,10 @@ async def switchover(
         expected_successor=parse_endpoint(expect_successor) if expect_successor else "",
         expected_epoch=await expected_epoch(session.suite, cluster, expect_epoch),
     )
+    call = RECOVERY.call(lambda stub: stub.StartSwitchover, request)
     if not (plan or expect_successor or request_id):
-        await _announce_successor(session, lambda stub: stub.StartSwitchover, request)
-    answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartSwitchover, request))
-    return await _show(session, answer, request.expected_epoch, wait_s, full=full)
+        await _announce_successor(session, call, yes=False)
+    return await _show(session, await session.suite.leader(call), request.expected_epoch, wait_s, full=full)
 
 
 @command(timeout="10s")
@@ -140,6 +140,7 @@ async def failover(
     catch_up: CatchUpOption = "",
     reason: ReasonOption = "",
     skip_hooks: SkipHooksOption = False,
+    yes: YesOption = False,
     plan: PlanOption = False,
     full: FullPlanOption = False,
     expect_successor: ExpectSuccessorOption = "",
@@ -151,8 +152,8 @@ async def failover(
     """Replace a primary without waiting for it, or show the plan for that.
 
     Ignores downtimes and the cooldown. If the primary responds, it is made read-only first, but the command does not
-    wait until its replicas have all its transactions: the possible loss is shown. For a healthy primary, use `primacy
-    switchover`.
+    wait until its replicas have all its transactions: the possible loss is shown, and at a terminal it asks
+    before it gives up data. For a healthy primary, use `primacy switchover`.
 
     With --if-failed, it is refused unless primacy has found a failure that it can recover. It then starts the recovery
     that primacy would start itself, also that of a server with replicas below the primary, or of a read-only primary.
@@ -182,14 +183,15 @@ async def failover(
         recovery = pb.StartRecoveryRequest(
             request_id=parse_request_id(request_id),
             catch_up_timeout=parse_optional_span(catch_up),
-            instance=await _failed_server(session.suite, cluster),
+            instance=await _failed_server(session.suite, cluster, request_id),
             owner=requester(),
             reason=reason,
             skip_hooks=skip_hooks,
         )
         recovery.expected_epoch = await expected_epoch(session.suite, recovery.instance, expect_epoch)
-        started = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRecovery, recovery))
-        return await show_started(session, started.recovery, wait_s)
+        start = RECOVERY.call(lambda stub: stub.StartRecovery, recovery)
+        await confirm_plan(session, start, attrgetter("plan.impact"), skip=yes or bool(request_id))
+        return await show_started(session, (await session.suite.leader(start)).recovery, wait_s)
     request = pb.StartFailoverRequest(
         request_id=parse_request_id(request_id),
         cluster=cluster,
@@ -204,64 +206,60 @@ async def failover(
         expected_successor=parse_endpoint(expect_successor) if expect_successor else "",
         expected_epoch=await expected_epoch(session.suite, cluster, expect_epoch),
     )
+    call = RECOVERY.call(lambda stub: stub.StartFailover, request)
     if not (plan or expect_successor or request_id):
-        await _announce_successor(session, lambda stub: stub.StartFailover, request)
-    answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartFailover, request))
-    return await _show(session, answer, request.expected_epoch, wait_s, full=full)
+        await _announce_successor(session, call, yes=yes or accept_loss)
+    return await _show(session, await session.suite.leader(call), request.expected_epoch, wait_s, full=full)
 
 
-async def _failed_server(suite: Suite, name: str) -> str:
-    """Return the server that `HOST:PORT` names, or else the published primary of a cluster; or raise `CtlError`."""
+async def _failed_server(suite: Suite, name: str, request_id: str = "") -> str:
+    """Return the server that `HOST:PORT` names, or else the published primary of a cluster; or raise `CtlError`.
+
+    A repeated request means the server of its first attempt, which that attempt may have replaced.
+    """
     if ":" in name:
         return parse_endpoint(name)
     request = primary_pb2.GetPrimaryRequest(cluster=name, allow_stale=True)
-    return (await suite.first(PRIMARIES.call(lambda stub: stub.GetPrimary, request))).primary.endpoint
+    primary = (await suite.first(PRIMARIES.call(lambda stub: stub.GetPrimary, request))).primary
+    if request_id:
+        with suppress(CtlError):
+            lookup = RECOVERY.call(lambda stub: stub.GetRecovery, pb.GetRecoveryRequest(recovery_id=request_id))
+            if (first := (await suite.first(lookup)).recovery).cluster_id == primary.cluster_id:
+                return first.instance
+    return primary.endpoint
 
 
-async def _announce_successor(
-    session: CommandSession[RecoveryOrPlan],
-    method: Method[recovery_pb2_grpc.RecoveryServiceAsyncStub, _RequestT, Any],
-    request: _RequestT,
-) -> None:
-    """Show the replica that a request would promote, and make it the expected successor of the request.
+async def _announce_successor(session: CommandSession[RecoveryOrPlan], call: Call[Any], *, yes: bool) -> None:
+    """Show the plan of a promotion, and make its replica the expected successor. At a terminal, bind all of it.
 
     Not for a request that may be a repetition: its plan would be that of a second promotion.
     """
-    dry_run = copy.deepcopy(request)
-    dry_run.validate_only = True
-    plan = (await session.suite.leader(RECOVERY.call(method, dry_run))).plan
-    if plan.refusal or not plan.successor:
-        return  # The request itself is refused with the reasons, and recorded as an attempt.
-    request.expected_successor = plan.successor
-    old = f"{plan.instance} (epoch {request.expected_epoch})"
-    session.show_progress(line(f"replacing {old} with ", strong(plan.successor)))
-    for warning in warning_lines(plan):
-        session.show_progress(warning)
+    plan, request = (await dry_run(session, call)).plan, call.request
+    if plan.successor and not plan.refusal:  # Otherwise the request itself is refused, and recorded as an attempt.
+        request.expected_successor = plan.successor
+        session.show_progress(*impact_lines(plan.impact))
+    if not yes and can_ask(session.output):
+        bind(request, plan.impact, asks=gives_up_data(plan.impact))
 
 
 async def _show(
-    session: CommandSession[RecoveryOrPlan],
-    answer: pb.StartSwitchoverResponse | pb.StartFailoverResponse,
-    epoch: int,
-    wait_s: float | None,
-    *,
-    full: bool,
+    session: CommandSession[RecoveryOrPlan], answer: Any, epoch: int, wait_s: float | None, *, full: bool
 ) -> Exit:
+    """Show the recovery that a request has started, or else its plan."""
     if answer.HasField("recovery"):
         return await show_started(session, answer.recovery, wait_s)
     plan = answer.plan
-    if plan.refusal or not plan.successor:
-        session.show(lambda: plan_lines(plan, full=full), {"plan": plan})
-        return Exit.REFUSED
-    how_to_run = [run_plan_line(epoch, plan.successor)]
+    is_possible = bool(plan.successor) and not plan.refusal
+    how_to_run = [run_plan_line(epoch, plan.successor if plan.impact.primary_changes else "")] if is_possible else []
     session.show(lambda: plan_lines(plan, how_to_run=how_to_run, full=full), {"plan": plan})
-    return Exit.OK
+    return Exit.OK if is_possible or plan.impact.changes_nothing else Exit.REFUSED
 
 
 @command(timeout="10s")
 async def rejoin(
     session: CommandSession[RecoveryOrPlan],
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The former primary or lost replica.")],
+    reason: ReasonOption = "",
     plan: PlanOption = False,
     full: FullPlanOption = False,
     expect_epoch: ExpectEpochOption = None,
@@ -274,15 +272,15 @@ async def rejoin(
     It is made read-only first. If it has errant transactions, it stays detached: see `primacy server rebuild`. Exit
     code 0 if it applies the primary's transactions, 1 if not.
     """
-    if plan:
-        return await show_plan(session, parse_endpoint(instance), "rejoin", full=full)
     limit_s = parse_seconds(wait_timeout)
     request = pb.StartRejoinRequest(
-        request_id=parse_request_id(request_id), instance=parse_endpoint(instance), owner=requester()
+        request_id=parse_request_id(request_id), instance=parse_endpoint(instance), owner=requester(), reason=reason
     )
-    request.expected_epoch = await expected_epoch(session.suite, str(parse_instance(instance)), expect_epoch)
-    started = (await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRejoin, request))).recovery
-    return await show_started(session, started, limit_s if wait else None)
+    if plan:  # A viewer may see it.
+        return await show_plan(session, request.instance, "rejoin", full=full)
+    request.expected_epoch = await expected_epoch(session.suite, request.instance, expect_epoch)
+    answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRejoin, request))
+    return await _show(session, answer, request.expected_epoch, limit_s if wait else None, full=full)
 
 
 @command(timeout="10s")
@@ -295,6 +293,7 @@ async def rebuild(
     from_primary: Annotated[
         bool, typer.Option("--from-primary", help="Copy from the primary, even if a replica is healthy.")
     ] = False,
+    reason: ReasonOption = "",
     yes: YesOption = False,
     plan: PlanOption = False,
     full: FullPlanOption = False,
@@ -316,14 +315,11 @@ async def rebuild(
         owner=requester(),
         cluster=cluster,
         primary_donor=from_primary,
+        reason=reason,
         validate_only=plan,
         expected_epoch=await expected_epoch(session.suite, cluster or str(parse_instance(instance)), expect_epoch),
     )
-    warning = f"This erases all data of {request.instance}, and replaces it with a copy of the cluster."
-    confirm_destruction(session.output, warning, skip=yes or plan)
-    answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRebuild, request))
-    if plan:
-        how_to_run = [] if answer.plan.refusal else [run_plan_line(request.expected_epoch)]
-        session.show(lambda: plan_lines(answer.plan, how_to_run=how_to_run, full=full), {"plan": answer.plan})
-        return Exit.REFUSED if answer.plan.refusal else Exit.OK
-    return await show_started(session, answer.recovery, limit_s if wait else None)
+    call = RECOVERY.call(lambda stub: stub.StartRebuild, request)
+    await confirm_plan(session, call, attrgetter("plan.impact"), skip=yes or plan)
+    answer = await session.suite.leader(call)
+    return await _show(session, answer, request.expected_epoch, limit_s if wait else None, full=full)

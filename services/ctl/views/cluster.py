@@ -26,6 +26,7 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
+from services.ctl.views.impact import consequence_lines
 from services.shared.narration.recoveries import format_outage, name_procedure
 from services.shared.topology.convert import drift_from_proto
 from services.shared.topology.drift import drift_text
@@ -166,4 +167,8 @@ def declaration_lines(declaration: cluster_pb2.Declaration, *, is_plan: bool) ->
     for abandoned in declaration.abandoned:
         what = abandoned.gtid_set or "unknown transactions: it could not be compared"
         lines.append(line(bad("given up"), f" on {endpoint_text(abandoned.instance)}: {what}"))
-    return wrapped([line("plan; nothing was changed:"), *indent(lines)] if is_plan else lines)
+    return wrapped(
+        [line("plan; nothing was changed:"), *indent(lines), *consequence_lines(declaration.impact)]
+        if is_plan
+        else lines
+    )

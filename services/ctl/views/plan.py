@@ -32,8 +32,10 @@ from services.ctl.text import (
     span_text,
     strong,
     warn,
+    wrapped,
 )
 from services.ctl.views.findings import finding_name
+from services.ctl.views.impact import consequence_lines
 from services.shared.mysql.option_file import SECTION
 from services.shared.mysql.settable import SETTABLE
 from services.shared.narration.loss import name_loss
@@ -62,9 +64,6 @@ DEATHS: Final = (
     recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE,
     recovery_pb2.RECOVERY_KIND_DEAD_GROUP_MEMBER,
 )
-_MOVES: Final = (recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, recovery_pb2.RECOVERY_KIND_DEAD_GROUP_MEMBER)
-"""Recoveries without a promotion: replicas are moved to another source."""
-_JOINS: Final = (recovery_pb2.RECOVERY_KIND_REJOIN, recovery_pb2.RECOVERY_KIND_REBUILD)
 _MAX_NAMES: Final = 2
 _LOSSES: Final[Mapping[int, Style]] = {
     recovery_pb2.Loss.STATE_PROVEN_NONE: Style.GOOD,
@@ -81,14 +80,13 @@ def plan_lines(
 ) -> list[Line]:
     """Return a plan: new primary, candidates, steps, possible loss, and what holds it back; `full` adds statements."""
     head = [
-        line(_scenario(plan), _outcome(plan), dim("  (nothing was changed)")),
+        line(strong(plan.impact.headline), dim("  (nothing was changed)")),
         *([line(bad("this would not happen automatically"), f": {held_back}")] if held_back else []),
         *([line(strong("refused"), " ", bad(plan.refusal_reason))] if plan.refusal else []),
     ]
     foot = [
-        *([] if plan.refusal else [_loss_of_plan(plan, full=full)]),
-        *lost_replicas_lines(plan.lost_replicas),
-        *warning_lines(plan),
+        *consequence_lines(plan.impact),
+        *([loss_line(plan.loss)] if full and plan.impact.primary_changes else []),
         *how_to_run,
     ]
     candidates = candidate_lines(plan.candidates)
@@ -146,24 +144,6 @@ def run_plan_line(epoch: int, successor: str = "") -> Line:
     """Return the options that run a plan only in the cluster as it was shown, with its new primary if it has one."""
     expect_successor = f" --expect-successor {successor}" if successor else ""
     return line(f"to run this plan, replace --plan with `--expect-epoch {epoch}{expect_successor}`")
-
-
-def _scenario(plan: recovery_pb2.Plan) -> Line:
-    instance = strong(endpoint_text(plan.instance))
-    if plan.kind in DEATHS:
-        return line("if ", instance, " were dead: ")
-    return line(enum_word(recovery_pb2.RecoveryKind, plan.kind), " of ", instance, ": ")
-
-
-def _outcome(plan: recovery_pb2.Plan) -> Line:
-    if not plan.successor:
-        return line(bad("no recovery is possible" if plan.kind in DEATHS else "not possible"))
-    chosen = strong(endpoint_text(plan.successor))
-    if plan.kind in _MOVES:
-        return line("move its replicas below ", chosen)
-    if plan.kind in _JOINS:
-        return line("replicate from ", chosen)
-    return line("promote ", chosen) if plan.successor != plan.instance else line(chosen, " stays the primary")
 
 
 def candidate_lines(candidates: Sequence[recovery_pb2.PromotionCandidate]) -> list[Line]:
@@ -269,23 +249,14 @@ def remaining_lines(step: recovery_pb2.Step) -> list[Line]:
     return indent([line(warn(f"remains: {statement}")) for statement in _terminated(step.remaining_statements)], by=5)
 
 
-def _loss_of_plan(plan: recovery_pb2.Plan, *, full: bool) -> Line:
-    """Return the loss of the cluster's writes; for a rebuild, which loses none of them, what it does destroy."""
-    if plan.kind == recovery_pb2.RECOVERY_KIND_REBUILD:
-        return line(bad("erases"), " all data of that server; its errant transactions are exported first")
-    if full or plan.kind in (*_MOVES, *_JOINS):
-        return loss_line(plan.loss)
-    return brief_loss_line(plan.loss, plan.successor, "would have")
-
-
-def brief_loss_line(loss: recovery_pb2.Loss, successor: str, verb: str = "has") -> Line:
+def brief_loss_line(loss: recovery_pb2.Loss, successor: str) -> Line:
     """Return the loss of a promotion. If nothing is lost, the proof and its assumptions are left to `--full`."""
     if loss.state != loss.STATE_PROVEN_NONE:
         return loss_line(loss)
     if loss.provisional:
         reason = "the old primary may still run, and is checked when it responds"
         return line(strong("loss"), " ", loss_word(loss), f": {reason}.")
-    return line(good("No data loss"), f": {endpoint_text(successor)} {verb} every acknowledged transaction.")
+    return line(good("No data loss"), f": {endpoint_text(successor)} has every acknowledged transaction.")
 
 
 def loss_line(loss: recovery_pb2.Loss) -> Line:
@@ -510,6 +481,7 @@ def change_lines(change: recovery_pb2.TopologyChange, result: str = "") -> list[
         *section("steps", _step_lines(change)),
         *section("not changed", _left_out_lines(change)),
         *_note_lines(change),
+        *([line(warn("warning"), f": {change.lost_protection}")] if change.state and change.lost_protection else []),
         *([line(dim(f"recovery {change.recovery_id}"))] if change.recovery_id else []),
         *([line(good(result))] if result and change.state == change.STATE_SUCCEEDED else []),
     ]
@@ -520,11 +492,11 @@ def change_plan_lines(
 ) -> list[Line]:
     """Return a planned change; `full` adds its statements."""
     if full:
-        return [*change_lines(change), *how_to_run]
+        return [*change_lines(change), *wrapped(consequence_lines(change.impact)), *how_to_run]
     return one_screen(
-        [line(strong(summarize_change(change)), ": ", _state(change))],
+        [line(strong(change.impact.headline), ": ", _state(change))],
         {"steps": steps_by_purpose(change.steps), "not changed": _left_out_lines(change)},
-        [*_note_lines(change), *how_to_run, *full_plan_hint(change.steps)],
+        [*_note_lines(change), *consequence_lines(change.impact), *how_to_run, *full_plan_hint(change.steps)],
     )
 
 

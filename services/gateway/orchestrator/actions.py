@@ -74,8 +74,7 @@ async def _change(
     try:
         change: recovery_pb2.TopologyChange = (await asked.client.call(TOPOLOGY, method, **named)).change
     except ConnectError as error:
-        refusal = refusal_of(error)
-        if refusal.endswith("NOTHING_TO_DO") or (may_lack_replicas and refusal.endswith("NO_REPLICAS")):
+        if may_lack_replicas and refusal_of(error).endswith("NO_REPLICAS"):
             return recovery_pb2.TopologyChange()
         raise
     if change.steps and change.state not in _SUCCESS:
@@ -406,6 +405,8 @@ def _takeover(method: str, *, needs_successor: bool = False, **fields: Any) -> H
         started = await asked.client.call(
             RECOVERY, method, cluster=cluster, successor=successor, owner=asked.user, reason=_REASON, **fields
         )
+        if not started.HasField("recovery"):  # Clients of this API expect the record of a promotion.
+            raise BadRequest(started.plan.impact.headline)
         return await _ended(asked, started.recovery)
 
     return handler

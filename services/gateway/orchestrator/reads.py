@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 from connectrpc.errors import ConnectError
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2, registry_pb2
-from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.orchestrator import values
@@ -247,7 +247,7 @@ async def _can_replicate(asked: Asked) -> Any:
     planned = await asked.client.call(
         TOPOLOGY, "Relocate", instance=asked.instance(), source=below, validate_only=True, owner=asked.user
     )
-    if planned.change.refusal and planned.change.refusal != change_pb2.CHANGE_REFUSAL_NOTHING_TO_DO:
+    if planned.change.refusal:
         raise BadRequest(planned.change.refusal_reason)
     return Envelope(values.key(below), "true")
 

@@ -17,10 +17,12 @@ from services.recovery.controller.declarations.upstreams import Upstreams
 from services.recovery.messages.convert import roles_to_proto, standby_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.shared.group.record import Pause
+from services.shared.narration.impact import require_confirmed
+from services.shared.narration.work import describe_forgetting
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.rpc.authorization import RoleMissing
-from services.shared.runtime.rpc.requests import words_from_request
+from services.shared.runtime.rpc.requests import confirmed_of, words_from_request
 from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.security.roles import Role
 from services.shared.topology.gtid import abbreviated
@@ -137,10 +139,17 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         given = fields_from_request(request, *(() if request.cluster else ("instance",)))
         terms = ReleaseTerms(_owner(request.owner), request.undo_settings)
         if request.cluster:
+            impact = describe_forgetting(request.cluster, is_cluster=True, unique_holders=())
+        else:
+            impact = self._forgetting.describe(given["instance"])
+        require_confirmed(impact, confirmed_of(request))
+        if request.cluster:
             outcome = await self._forgetting.forget_cluster(request.cluster, terms, dry_run=request.validate_only)
         else:
             outcome = await self._forgetting.forget(given["instance"], terms, dry_run=request.validate_only)
-        return pb.ForgetMembersResponse(declaration=_to_proto(outcome), settings_remain=outcome.settings_remain)
+        response = pb.ForgetMembersResponse(declaration=_to_proto(outcome), settings_remain=outcome.settings_remain)
+        response.declaration.impact.CopyFrom(impact)
+        return response
 
 
 def _duration(duration: Duration) -> timedelta:

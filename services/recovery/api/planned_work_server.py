@@ -22,7 +22,7 @@ from services.recovery.messages.convert_requests import fields_from_request
 from services.recovery.ports import AdminLogin
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InvalidField
-from services.shared.runtime.rpc.requests import key_from_request, words_from_request
+from services.shared.runtime.rpc.requests import confirmed_of, key_from_request, words_from_request
 
 PLANNED_WORK_SERVICE_NAME: Final = "primacy.recovery.v1.PlannedWorkService"
 _DEFAULT_WAIT: Final = timedelta(seconds=2)
@@ -155,7 +155,12 @@ def _terms(
     given = fields_from_request(request)
     force = not isinstance(request, pb.RetireServerRequest) and request.force
     return DrainOptions(
-        _owner(given), given["reason"].strip() or default_reason, downtime, given.get("successor"), force
+        _owner(given),
+        given["reason"].strip() or default_reason,
+        downtime,
+        given.get("successor"),
+        force,
+        confirmed_of(request),
     )
 
 
@@ -177,4 +182,6 @@ def _span(request: Any, field: str, default: timedelta, longest: timedelta) -> t
 
 
 def _to_proto(progress: Progress) -> pb.Progress:
-    return pb.Progress(done=not progress.waits_for, effects=progress.effects, waits_for=progress.waits_for)
+    return pb.Progress(
+        done=not progress.waits_for, effects=progress.effects, waits_for=progress.waits_for, impact=progress.impact
+    )

@@ -21,18 +21,22 @@ from primacy.recovery.v1 import recovery_pb2_grpc as pb_grpc
 from primacy.recovery.v1 import topology_pb2 as topology_pb
 from primacy.recovery.v1 import topology_pb2_grpc as topology_pb_grpc
 
+from services.recovery.api.actions import list_actions
 from services.recovery.clients.routers import RouterChecks
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.requests import Requests
 from services.recovery.core.model import errors
-from services.recovery.core.model.change import ChangeRefused
+from services.recovery.core.model.change import ChangeRefused, NothingToChange
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
-from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.rules.decision.attempts import Attempt
+from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.procedures.engine.machine import may_cancel
+from services.recovery.core.rules.decision.attempts import Attempt, RecoveryFilter
 from services.recovery.export.errors import ExportFailed, ExportUnknown
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
 from services.shared.mapping import duration_from_proto, time_to_proto
+from services.shared.narration.impact import require_confirmed
+from services.shared.narration.plans import describe_acknowledgement, describe_cancellation, describe_goal_reached
 from services.shared.registry.policy import values_of
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
@@ -45,7 +49,7 @@ from services.shared.runtime.errors import (
 )
 from services.shared.runtime.rpc.forwarding import NEVER, Carry, Forwarded
 from services.shared.runtime.rpc.paging import Place, page_of
-from services.shared.runtime.rpc.requests import key_from_request
+from services.shared.runtime.rpc.requests import confirmed_of, key_from_request
 from services.shared.runtime.rpc.status import ErrorRule, ErrorTable, rule_of, transport_message
 from services.shared.runtime.security.callers import forwarded_caller
 from services.shared.runtime.telemetry.trace_context import trace_metadata
@@ -142,6 +146,8 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
             durability = values_of(Policy(durability=request.durability)).get("durability")
             delay = duration_from_proto(request.degrade_after) if request.HasField("degrade_after") else None
             plan = await self._app.requests.plan_durability(failed, durability, delay)
+        elif kind is RecoveryKind.REJOIN and successor is None:
+            return pb.PlanResponse(plan=await self._plan_rejoin(failed))
         else:
             plan = await self._app.requests.plan(failed, kind, successor)
         return pb.PlanResponse(plan=convert.plan_to_proto(plan))
@@ -149,18 +155,15 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
     async def StartRecovery(self, request: pb.StartRecoveryRequest, context: Any) -> pb.StartRecoveryResponse:
         given = convert_requests.fields_from_request(request, "instance")
         failed = given["instance"]
+        timeout = convert_requests.timeout_from_proto(request)
+        options = RecoveryOptions(catch_up_timeout=timeout, reason=given["reason"], skip_hooks=request.skip_hooks)
+        if request.validate_only:
+            self._app.node.require_lease()
+            _, plan = await self._app.requests.plan_for_finding(failed, options)
+            return pb.StartRecoveryResponse(plan=convert.plan_to_proto(plan))
+        expected = convert_requests.precondition_from_request(request)
         with self._noting("StartRecovery", given["owner"], instance=failed):
-            recovery = await self._app.requests.start(
-                failed,
-                given["request_id"],
-                RecoveryOptions(
-                    catch_up_timeout=convert_requests.timeout_from_proto(request),
-                    reason=given["reason"],
-                    skip_hooks=request.skip_hooks,
-                ),
-                given["owner"],
-                convert_requests.precondition_from_request(request),
-            )
+            recovery = await self._app.requests.start(failed, given["request_id"], options, given["owner"], expected)
         return pb.StartRecoveryResponse(recovery=convert.recovery_to_proto(recovery))
 
     async def StartFailover(self, request: pb.StartFailoverRequest, context: Any) -> pb.StartFailoverResponse:
@@ -169,12 +172,24 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
 
     async def StartRejoin(self, request: pb.StartRejoinRequest, context: Any) -> pb.StartRejoinResponse:
         given = convert_requests.fields_from_request(request, "instance")
-        instance = given["instance"]
-        with self._noting("StartRejoin", given["owner"], instance=instance):
-            recovery = await self._app.requests.start_rejoin(
-                instance, given["request_id"], given["owner"], convert_requests.precondition_from_request(request)
-            )
+        instance, requests = given["instance"], self._app.requests
+        expected = convert_requests.precondition_from_request(request)
+        if request.validate_only:
+            return pb.StartRejoinResponse(plan=await self._plan_rejoin(instance))
+        try:
+            with self._noting("StartRejoin", given["owner"], instance=instance):
+                recovery = await requests.start_rejoin(
+                    instance, given["request_id"], given["owner"], expected, given["reason"]
+                )
+        except errors.GoalReached as reached:
+            return pb.StartRejoinResponse(plan=_plan_nothing(RecoveryKind.REJOIN, reached))
         return pb.StartRejoinResponse(recovery=convert.recovery_to_proto(recovery))
+
+    async def _plan_rejoin(self, instance: InstanceKey) -> pb.Plan:
+        try:
+            return convert.plan_to_proto(await self._app.requests.plan_rejoin(instance))
+        except errors.GoalReached as reached:
+            return _plan_nothing(RecoveryKind.REJOIN, reached)
 
     async def StartRebuild(self, request: pb.StartRebuildRequest, context: Any) -> pb.StartRebuildResponse:
         given = convert_requests.fields_from_request(request, "instance")
@@ -191,6 +206,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
                 given["owner"],
                 expected,
                 primary_donor=request.primary_donor,
+                reason=given["reason"],
             )
         return pb.StartRebuildResponse(recovery=convert.recovery_to_proto(recovery))
 
@@ -203,13 +219,16 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         given = convert_requests.fields_from_request(request, "cluster")
         cluster, options = request.cluster, convert_requests.options_from_request(request)
         expected = convert_requests.precondition_from_request(request)
-        if request.validate_only:
-            planned = await self._app.requests.plan_on(cluster, kind, options, expected)
-            return {"plan": convert.plan_to_proto(planned)}
-        with self._noting(type(request).__name__.removesuffix("Request"), given["owner"], cluster=cluster):
-            recovery, plan = await self._app.requests.start_on(
-                cluster, kind, options, given["request_id"], given["owner"], expected
-            )
+        try:
+            if request.validate_only:
+                planned = await self._app.requests.plan_on(cluster, kind, options, expected)
+                return {"plan": convert.plan_to_proto(planned)}
+            with self._noting(type(request).__name__.removesuffix("Request"), given["owner"], cluster=cluster):
+                recovery, plan = await self._app.requests.start_on(
+                    cluster, kind, options, given["request_id"], given["owner"], expected
+                )
+        except errors.GoalReached as reached:
+            return {"plan": _plan_nothing(kind, reached)}
         return {
             "recovery": convert.recovery_to_proto(recovery),
             "plan": convert.plan_to_proto(plan) if plan is not None else None,
@@ -220,7 +239,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         """Record a request that is refused; a referral to the leader is not a refusal."""
         try:
             yield
-        except NotLeader:
+        except (NotLeader, errors.GoalReached):
             raise
         except DomainError as refused:
             reason, now = rule_of(refused, ERRORS).reason, utc_now()
@@ -232,8 +251,18 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
 
     async def CancelRecovery(self, request: pb.CancelRecoveryRequest, context: Any) -> pb.CancelRecoveryResponse:
         given = convert_requests.fields_from_request(request, "recovery_id")
-        recovery = await self._app.requests.cancel(self._recovery_id(request), given["owner"], given["reason"])
-        return pb.CancelRecoveryResponse(recovery=convert.recovery_to_proto(recovery))
+        self._app.node.require_lease()
+        recovery = self._app.archive.recovery(self._recovery_id(request))
+        message = convert.recovery_to_proto(recovery)
+        if recovery.state is RecoveryState.CANCELLED:
+            return pb.CancelRecoveryResponse(recovery=message, impact=describe_goal_reached("it was cancelled"))
+        impact = describe_cancellation(message, has_begun_copy=recovery.begun_copy is not None)
+        if not request.validate_only:
+            require_confirmed(impact, confirmed_of(request))
+            recovery = await self._app.requests.cancel(recovery.recovery_id, given["owner"], given["reason"])
+        elif not may_cancel(recovery):
+            raise errors.TooLateToCancel(recovery.recovery_id, "it has ended, or cannot be rolled back")
+        return pb.CancelRecoveryResponse(recovery=convert.recovery_to_proto(recovery), impact=impact)
 
     async def GetRecovery(self, request: pb.GetRecoveryRequest, context: Any) -> pb.GetRecoveryResponse:
         recovery_id = self._recovery_id(request)
@@ -292,8 +321,24 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
     async def Acknowledge(self, request: policy_pb.AcknowledgeRequest, context: Any) -> policy_pb.AcknowledgeResponse:
         by, which = convert_requests.which_from_request(request)
         which = replace(which, recovery_id=self._app.archive.full_id(which.recovery_id))
+        if which.recovery_id and request.validate_only:
+            self._app.archive.recovery(which.recovery_id)  # It raises `RecoveryUnknown`.
+        selected = [
+            convert.recovery_in_view(recovery, pb.RECOVERY_VIEW_BASIC)
+            for recovery in self._app.archive.recoveries(RecoveryFilter(cluster=which.cluster_id, unacknowledged=True))
+            if which.recovery_id in ("", recovery.recovery_id) and which.failed in (None, recovery.failed)
+        ]
+        impact = describe_acknowledgement(selected)
+        if request.validate_only:
+            return policy_pb.AcknowledgeResponse(count=len(selected), impact=impact)
+        require_confirmed(impact, confirmed_of(request))
         count = await self._app.operator_actions.acknowledge(by.owner, by.reason, which)
-        return policy_pb.AcknowledgeResponse(count=count)
+        return policy_pb.AcknowledgeResponse(count=count, impact=impact)
+
+    async def ListActions(self, request: pb.ListActionsRequest, context: Any) -> pb.ListActionsResponse:
+        instance = convert_requests.fields_from_request(request).get("instance")
+        recovery = self._app.archive.recovery(self._recovery_id(request)) if request.recovery_id else None
+        return list_actions(self._app.node, request.cluster, instance, recovery)
 
     async def GetPolicy(self, request: policy_pb.GetPolicyRequest, context: Any) -> policy_pb.GetPolicyResponse:
         instance = key_from_request(request.instance, "instance") if request.instance else None
@@ -307,6 +352,12 @@ def _name_primary(request: pb.PlanRequest | topology_pb.ConfigureServersRequest,
         if request.instance:
             raise InvalidField("cluster", "is given together with `instance`; give one of them")
         request.instance, request.cluster = str(requests.primary_key(request.cluster)), ""
+
+
+def _plan_nothing(kind: RecoveryKind, reached: errors.GoalReached) -> pb.Plan:
+    return pb.Plan(
+        kind=convert.kind_to_proto(kind), instance=reached.instance, impact=describe_goal_reached(reached.state)
+    )
 
 
 def _newest_first(recovery: Recovery) -> Place:
@@ -332,7 +383,13 @@ def topology_servicer(requests: Requests) -> topology_pb_grpc.TopologyServiceSer
                 request = convert_requests.change_request_from_proto(message)
             if message.validate_only:
                 return response(change=convert.change_plan_to_proto(await requests.plan_change(request)))
-            return response(change=convert.change_to_proto(await requests.change(request)))
+            try:
+                recovery = await requests.change(request, convert_requests.precondition_from_request(message))
+            except NothingToChange as reached:
+                change = convert.change_plan_to_proto(reached.plan)
+                change.state = change.STATE_SUCCEEDED
+                return response(change=change)
+            return response(change=convert.change_to_proto(recovery))
 
         return method
 

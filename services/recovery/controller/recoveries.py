@@ -38,7 +38,7 @@ from services.recovery.core.rules.decision.registry_gates import describe_policy
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.items import Registry
 from services.shared.runtime.clock import monotonic_s, utc_now
-from services.shared.runtime.errors import DependencyUnavailable, DomainError, StaleFencingToken
+from services.shared.runtime.errors import DependencyUnavailable, DomainError, RequestIdReused, StaleFencingToken
 from services.shared.runtime.logs import log_with
 from services.shared.runtime.system import new_uuid
 from services.shared.runtime.telemetry.trace_context import continue_trace
@@ -184,11 +184,20 @@ class Recoveries:
         self._resting.discard(cluster_id)
         self._changed()
 
-    async def requested(self, request_id: str) -> Recovery | None:
-        """Return the recovery started by an earlier request with this ID, or None; wait until it is in the journal."""
+    async def requested(self, request_id: str, digest: str) -> Recovery | None:
+        """Return the recovery started by an earlier request with this ID, or None; wait until it is in the journal.
+
+        Raises:
+            RequestIdReused: That request had another digest.
+        """
         if (registration := self._requested.get(request_id)) is not None:
             await registration.wait()
+        return self._find_requested(request_id, digest)
+
+    def _find_requested(self, request_id: str, digest: str) -> Recovery | None:
         record = self._node.state.records.get(request_id)
+        if record is not None and record.recovery.request_digest != digest:
+            raise RequestIdReused(request_id)
         return None if record is None else record.recovery
 
     def _end_registration(self, recovery_id: str) -> None:
@@ -221,6 +230,7 @@ class Recoveries:
         if recovery.kind.begins_with_freeze:
             await self._end_attachment(recovery)
         await self.wait_for_housekeeping(recovery.cluster_id, wait_s)
+        self._find_requested(recovery.recovery_id, recovery.request_digest)  # One may have come in during the planning.
         try:
             if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
                 other = self._node.state.open_record(recovery.cluster_id)

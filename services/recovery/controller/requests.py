@@ -39,10 +39,12 @@ from services.recovery.core.model.change import (
     ChangeRefusal,
     ChangeRefused,
     ChangeRequest,
+    NothingToChange,
     Refused,
 )
 from services.recovery.core.model.cluster.situation import Situation, find_dead_intermediates, find_descendants
 from services.recovery.core.model.errors import (
+    GoalReached,
     LeaseLost,
     NoActionableFinding,
     NoPromotionCandidate,
@@ -62,8 +64,10 @@ from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.changes.server_changes import find_transactions_to_inject
 from services.recovery.core.procedures.engine.dry_run import plan
 from services.recovery.core.procedures.planning import choose_kind_if_dead
+from services.recovery.core.procedures.rebuild import needs_backup
 from services.recovery.core.procedures.reconcile import must_reconcile_before_copy
 from services.recovery.core.procedures.refusals import refuse_plan
+from services.recovery.core.procedures.safety.acknowledgers import describe_lost_acknowledgers
 from services.recovery.core.procedures.safety.durability import list_failover_warnings, why_unattainable
 from services.recovery.core.procedures.safety.loss import describe_read_only_bypass
 from services.recovery.core.rules.decision.directory import (
@@ -84,8 +88,10 @@ from services.shared.runtime.errors import (
     InstanceUnknown,
     RecoveryUnknown,
 )
+from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 from services.shared.wording import and_more
 
@@ -113,7 +119,7 @@ class Requests:
     Each raises `NotLeader` or `NoLeader` if this node does not lead, `ObserveOnly` if the cluster's mode is not `act`,
     `DependencyUnavailable` if the lease or the journal is not available at the moment, and `RecoveryOpen` if another
     recovery of the cluster is running. Further errors have the name of the refusal: `ClusterUnknown`, `PlanRefused`,
-    `TooLateToCancel`, and so on.
+    `TooLateToCancel`, and so on. `GoalReached` and `NothingToChange` say that a request is not needed.
     """
 
     def __init__(
@@ -134,14 +140,22 @@ class Requests:
         expected: Precondition = UNCONDITIONAL,
     ) -> Recovery:
         """Start the requested recovery of an instance; return it once the journal has recorded its start."""
-        if (known := await self._recoveries.requested(request_id)) is not None:
+        if (known := await self._recoveries.requested(request_id, expected.request_digest)) is not None:
             return known
         self._node.require_lease()
         failed = self._state.snapshot.known_as(failed)
         epoch = self._require_epoch(str(failed), expected.epoch)
-        finding = await self._recoverable(failed, options)
+        finding, planned = await self.plan_for_finding(failed, options)
+        options = self._bind(planned, options, expected)
         recovery = recovery_of_finding(self._node, finding, self._gates(finding), request_id, owner)
-        return await self._start(replace(recovery, options=options), epoch)
+        return await self._start(replace(recovery, options=options), epoch, expected)
+
+    def _bind(self, planned: Plan, options: RecoveryOptions, expected: Precondition) -> RecoveryOptions:
+        """Return options that keep a recovery within its confirmed plan, or raise `PlanChanged`."""
+        if expected.confirm is not None:
+            expected.confirm(planned)
+        # Only its fence shows what a failover loses.
+        return replace(options, only_unacknowledged=expected.is_lossless and planned.kind.begins_with_freeze)
 
     async def start_on(
         self,
@@ -158,7 +172,7 @@ class Requests:
             cluster: The ID or exact alias.
             request_id: A UUID; empty = generate one. A repeated ID returns the earlier recovery, without a plan.
         """
-        if (known := await self._recoveries.requested(request_id)) is not None:
+        if (known := await self._recoveries.requested(request_id, expected.request_digest)) is not None:
             return known, None
         self._node.require_lease()
         cluster = self._state.cluster_or_standby(cluster) if options.standby else cluster
@@ -171,6 +185,7 @@ class Requests:
             reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             refusal = planned.refusal or PlanRefusal.NO_PROMOTION_CANDIDATE
             raise PlanRefused(str(planned.failed), refusal, planned.refusal_reason, reasons)
+        options = self._bind(planned, options, expected)
         if self._known_as(expected.successor) not in (None, planned.successor):
             reason = f"the plan has changed: {planned.successor} would be promoted, not {expected.successor}"
             raise PlanRefused(str(planned.failed), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, reason)
@@ -180,7 +195,7 @@ class Requests:
         successor = planned.successor if options.standby or is_checked else self._target(primary, options, expected)
         options = replace(options, successor=successor)
         recovery = requested_recovery(self._node, of, primary, kind, options, recovery_id=request_id, started_by=owner)
-        return await self._start(recovery, epoch), planned
+        return await self._start(recovery, epoch, expected), planned
 
     async def plan_on(
         self, cluster: str, kind: RecoveryKind, options: RecoveryOptions, expected: Precondition = UNCONDITIONAL
@@ -192,7 +207,10 @@ class Requests:
         """
         cluster = self._state.cluster_or_standby(cluster) if options.standby else cluster
         self._require_epoch(cluster, expected.epoch)
-        cluster_id = self._primary_of(cluster)[0].cluster_id
+        primary = self._primary_of(cluster)[0]
+        cluster_id = primary.cluster_id
+        if self._known_as(options.successor) == primary.key and (await self._node.executor.read(primary)).takes_writes:
+            raise GoalReached(str(primary.key), f"{primary.key} is already the primary")
         event_count = self._state.recovery_events[cluster_id]
         planned = await self._plan_promotion(cluster, kind, options, expected)
         has_met_work = self._recoveries.ends_soon(cluster_id) or self._state.recovery_events[cluster_id] != event_count
@@ -294,17 +312,23 @@ class Requests:
         return epoch
 
     async def start_rejoin(
-        self, instance: InstanceKey, request_id: str, owner: str, expected: Precondition = UNCONDITIONAL
+        self,
+        instance: InstanceKey,
+        request_id: str,
+        owner: str,
+        expected: Precondition = UNCONDITIONAL,
+        reason: str = "",
     ) -> Recovery:
         """Start making a returned server a replica of the primary; return the recovery once it is in the journal."""
-        if (known := await self._recoveries.requested(request_id)) is not None:
+        if (known := await self._recoveries.requested(request_id, expected.request_digest)) is not None:
             return known
         self._node.require_lease()
         epoch = self._require_epoch(str(instance), expected.epoch)
         server = self._instance(instance)
         self._policies.require(server.cluster_id, server.key)
         primary = self._state.primaries.get(server.cluster_id)
-        planned = await self.plan(server.key, RecoveryKind.REJOIN)
+        planned = await self.plan_rejoin(server.key)
+        options = self._bind(planned, RecoveryOptions(reason=reason), expected)
         running = self._state.open_record(server.cluster_id)
         if running is not None and (running.recovery.kind, running.recovery.failed) == (planned.kind, server.key):
             return running.recovery
@@ -324,7 +348,19 @@ class Requests:
         recovery = requested_attachment(
             self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner
         )
-        return await self._start(recovery, epoch)
+        return await self._start(_with_options(recovery, options), epoch, expected)
+
+    async def plan_rejoin(self, instance: InstanceKey) -> Plan:
+        """Return the plan for making a returned server a replica of the primary; changes nothing."""
+        planned = await self.plan(instance, RecoveryKind.REJOIN)
+        is_primary = self._node.cluster(planned.cluster_id).role_of(planned.failed) is Role.PRIMARY
+        running = self._state.open_record(planned.cluster_id)
+        is_rejoining = (
+            running is not None and running.recovery.kind.attaches and running.recovery.failed == planned.failed
+        )
+        if planned.refusal is PlanRefusal.NOTHING_TO_DO and not (is_primary or is_rejoining):
+            raise GoalReached(str(planned.failed), planned.refusal_reason)
+        return planned
 
     async def start_rebuild(
         self,
@@ -335,9 +371,10 @@ class Requests:
         expected: Precondition = UNCONDITIONAL,
         *,
         primary_donor: bool = False,
+        reason: str = "",
     ) -> Recovery:
         """Start rebuilding a server as a replica in `cluster` (empty: its own); return the registered recovery."""
-        if (known := await self._recoveries.requested(request_id)) is not None:
+        if (known := await self._recoveries.requested(request_id, expected.request_digest)) is not None:
             return known
         self._node.require_lease()
         epoch = self._require_epoch(cluster or str(instance), expected.epoch)
@@ -355,9 +392,8 @@ class Requests:
         recovery = requested_attachment(
             self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner
         )
-        if primary_donor:
-            recovery = replace(recovery, options=RecoveryOptions(primary_donor=True))
-        return await self._start(recovery, epoch, wait_s)
+        options = self._bind(planned, RecoveryOptions(primary_donor=primary_donor, reason=reason), expected)
+        return await self._start(_with_options(recovery, options), epoch, expected, wait_s)
 
     async def _wait_for_durability(self, cluster_id: str, copied: InstanceKey, deadline_s: float) -> None:
         """Delay the rebuild of `copied` while a change of semi-synchronous settings is pending, until `deadline_s`.
@@ -397,7 +433,10 @@ class Requests:
     async def _plan_copy(self, situation: Situation, cluster_id: str) -> Plan:
         cluster = self._node.cluster(cluster_id, situation.snapshot)  # A server that is being added has another one.
         situation = replace(situation, cluster=cluster, kind=RecoveryKind.REBUILD)
-        plan = await self._plan_attachment(situation, None)
+        plan, server = await self._plan_attachment(situation, None), situation.subject
+        doubt = drift_text(cluster.drift_of(server), server.key) if needs_backup(server, cluster) else ""
+        lost_protection = describe_lost_acknowledgers(cluster, [server.key])
+        plan = replace(plan, loss=plan.loss.with_doubt(doubt), lost_protection=lost_protection)
         for step in plan.steps if plan.refusal is None else ():
             if step.source is not None and step.get_operations(Clone):
                 tables = await self._node.executor.uncloned_tables(self._instance(step.source))
@@ -450,10 +489,15 @@ class Requests:
         except LeaseLost as error:
             raise DependencyUnavailable("recovery", str(error)) from None
 
-    async def _start(self, recovery: Recovery, epoch: int, wait_s: float = HOUSEKEEPING_S) -> Recovery:
-        return await self._recoveries.request(replace(recovery, expected_epoch=epoch), wait_s=wait_s)
+    async def _start(
+        self, recovery: Recovery, epoch: int, expected: Precondition, wait_s: float = HOUSEKEEPING_S
+    ) -> Recovery:
+        recovery = replace(recovery, expected_epoch=epoch, request_digest=expected.request_digest)
+        return await self._recoveries.request(recovery, wait_s=wait_s)
 
-    async def _recoverable(self, failed: InstanceKey, options: RecoveryOptions) -> Finding:
+    async def plan_for_finding(self, failed: InstanceKey, options: RecoveryOptions) -> tuple[Finding, Plan]:
+        """Return the actionable finding of a server, and the plan of its recovery; changes nothing."""
+        failed = self._state.snapshot.known_as(failed)
         finding = self._state.findings.get(failed)
         if finding is not None:
             finding = mark_passive_co_primary(
@@ -473,7 +517,7 @@ class Requests:
         if planned.successor is None:
             reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             raise NoPromotionCandidate(str(failed), planned.refusal_reason, reasons)
-        return finding
+        return finding, planned
 
     def _why_not(self, failed: InstanceKey, finding: Finding | None) -> str:
         """Return the message that explains to an operator why the requested recovery of a server cannot start."""
@@ -627,12 +671,12 @@ class Requests:
         details = await self._node.executor.details(request, context.snapshot.instances[instance.key])
         return plan_change(replace(context, details=details, copy=self._recoveries.running_copy(instance.cluster_id)))
 
-    async def change(self, request: ChangeRequest) -> Recovery:
+    async def change(self, request: ChangeRequest, expected: Precondition = UNCONDITIONAL) -> Recovery:
         """Run a topology change, and return its record when it has ended.
 
         Enabling GTIDs in a cluster and draining clients take long, so they return as soon as they are registered.
         """
-        known = await self._recoveries.requested(request.request_id)
+        known = await self._recoveries.requested(request.request_id, expected.request_digest)
         if known is not None and known.change is not None:
             return known
         self._node.require_lease()
@@ -641,8 +685,12 @@ class Requests:
         for key in sorted({step.instance for step in plan.steps if step.instance} or {plan.instance}):
             self._policies.require(plan.cluster_id, key)
         if plan.refusal is not None:
-            raise ChangeRefused(plan.refusal.name, str(plan.instance), plan.refusal_reason)
-        recovery = replace(requested_change(self._node, plan, request), expected_epoch=epoch)
+            facts = plan.refusal.name, str(plan.instance), plan.refusal_reason
+            raise NothingToChange(*facts, plan) if plan.is_goal_reached else ChangeRefused(*facts)
+        if expected.confirm is not None:
+            expected.confirm(plan)
+        recovery = requested_change(self._node, plan, request)
+        recovery = replace(recovery, expected_epoch=epoch, request_digest=expected.request_digest)
         if plan.kind is ChangeKind.PURGE_BINARY_LOGS and (purged := await self._recoveries.purge_beside(recovery)):
             return purged
         self._require_idle_cluster(plan)
@@ -675,6 +723,10 @@ class Requests:
             raise InstanceUnknown(str(plan.instance))
         if (record := self._state.open_record(plan.cluster_id)) is not None:
             raise RecoveryOpen(plan.cluster_id, record.recovery.recovery_id)
+
+
+def _with_options(attachment: Recovery, options: RecoveryOptions) -> Recovery:
+    return attachment if options == RecoveryOptions() else replace(attachment, options=options)
 
 
 def _is_refused(planned: Plan) -> bool:

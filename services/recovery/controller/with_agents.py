@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from services.recovery.controller.node import await_agent
 from services.recovery.core.model.operations import WriteOptionFile
-from services.recovery.core.model.recovery import RecoveryOptions
+from services.recovery.core.model.recovery import AUTOMATIC, RecoveryOptions
 from services.recovery.core.model.servers.agents import (
     AgentFailed,
     AgentRefused,
@@ -49,7 +49,8 @@ async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: Lease
         return by_sql
     is_written = responded is not None and responded.still_written
     # A server that refuses a login may be serving applications, unless it is known not to.
-    is_unrequested = command.recovery.options in (None, RecoveryOptions(only_unacknowledged=True))
+    is_automatic = command.recovery.started_by == AUTOMATIC
+    is_unrequested = is_automatic and command.recovery.options in (None, RecoveryOptions(only_unacknowledged=True))
     may_be_serving = responded and responded.refused and not server.stalled and is_unrequested
     is_replaced = command.recovery.successor is not None
     kills = (command.kills or is_replaced) if is_written else (command.kills and not may_be_serving)

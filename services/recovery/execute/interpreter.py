@@ -57,6 +57,7 @@ from services.recovery.execute.upstream import expect_password, upstream_passwor
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import BACKED_UP, AnyWork, StepFailed, Work, describe
 from services.shared.mysql.errors import MysqlError
+from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import (
     NO_PUBLIC_KEY,
     UNKNOWN_HOST_ERROR,
@@ -78,6 +79,9 @@ _POSITION_REFUSED: Final = (1236, 13114)
 
 Starter = Callable[[AnyWork, Operations], object]
 """Sends the start of a channel. A former primary needs more than the statement: see `release_as_replica`."""
+
+_WATCH_S: Final = 0.5
+"""A requested start of replication has succeeded if the threads still run after this long."""
 
 
 def interpret(work: AnyWork, operations: Operations, before: Instance) -> None:
@@ -316,12 +320,32 @@ def _observe_workload(work: AnyWork, wait: ObserveWorkload) -> None:
 def _await_replication(work: AnyWork, wait: WaitForReplication, before: ReplicationChannel | None) -> None:
     """Wait until a channel replicates, and check that a re-point by GTID has changed no other setting."""
     after = await_replicating(work, wait.source, wait.timeout)
+    was_stopped = before is not None and before.is_applier_stopped and work.command.step.kind is StepKind.CHANGE
+    if was_stopped and before is not None and after is not None and after.replicating:
+        after = _watch_applier(work, wait, before) or after
     if after is None or not after.replicating:
         raise StepFailed(f"it does not replicate from {wait.source}: {thread_errors(after)}")
     if before is None or not work.command.step.get_operations(ChangeSource):
         return
     if before.gtid_positioning and after.gtid_positioning and (changed := describe_changed_settings(before, after)):
         raise StepFailed(f"it replicates from {wait.source}, but its settings changed: {', '.join(changed)}")
+
+
+def _watch_applier(work: AnyWork, wait: WaitForReplication, before: ReplicationChannel) -> ReplicationChannel | None:
+    """Return the channel if its applier stops again just after its start, and otherwise None.
+
+    Example: START REPLICA returns, and both threads run. 5 ms later, the applier meets its duplicate key again. A large
+    transaction takes longer to fail, so after an error the watch continues until the applier has moved on.
+    """
+    earliest_end_s = monotonic_s() + _WATCH_S
+    for _ in polls(wait.timeout):
+        work.guard.check_wait()
+        if (channel := work.read().channel_from(wait.source)) is None or channel.has_stopped_thread:
+            return channel
+        is_past_error = not before.has_applier_failed or channel.executed_position != before.executed_position
+        if is_past_error and monotonic_s() >= earliest_end_s:
+            break
+    return None
 
 
 def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) -> Callable[[Instance], bool]:

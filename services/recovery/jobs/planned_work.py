@@ -15,6 +15,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Final, TypeVar
 
+from primacy.advice.v1.impact_pb2 import Impact
 from primacy.recovery.v1.health_pb2 import ClusterHealth
 
 from services.recovery.controller.declarations.forgetting import Forgetting, ReleaseTerms
@@ -51,6 +52,8 @@ from services.recovery.ports import (
     Provision,
 )
 from services.shared.advice.advice import by_hand
+from services.shared.narration.impact import require_confirmed
+from services.shared.narration.work import describe_drains, describe_retirement
 from services.shared.registry.items import moment
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
@@ -104,6 +107,7 @@ class Progress:
     effects: list[str] = field(default_factory=list)
     waits_for: str = ""
     settings_remain: bool = False
+    impact: Impact | None = None
 
 
 @dataclass(slots=True)
@@ -175,10 +179,16 @@ class PlannedWorkRequests:
             return new, drains.plan_drain(place, new, terms.successor)
 
         if dry_run or len(jobs) > 1:  # If one cluster refuses, no other one is changed.
+            impacts = []
             for place, (new, effects) in await asyncio.gather(*(self._checked(job, plan) for job in jobs)):
                 await self._require_writer(place, new, terms)
                 progress.effects += effects if dry_run else ()
-        return progress if dry_run else await self._advance(jobs, wait, progress)
+                impacts.append(drains.describe_drain(place, new, terms))
+            impact = describe_drains([key for keys in servers.values() for key in keys], impacts)
+            if dry_run:
+                return replace(progress, impact=impact)
+            require_confirmed(impact, terms.confirmed)
+        return await self._advance(jobs, wait, progress)
 
     def _require_drain_allowed(self, cluster_id: str, keys: Sequence[InstanceKey]) -> None:
         """Raise `ObserveOnly` if a drain needs a switchover or must move replicas, and the mode is not `act`.
@@ -225,8 +235,10 @@ class PlannedWorkRequests:
             await self._require_writer(place, planned.work.roll.remaining if planned.work.roll else (), terms.drain)
             warning = describe_restart_risk(await self._node.executor.uncloned_tables(place.primary))
             progress.effects += [f"warning: {warning}"] if warning else []
+            impact = roll.describe_roll(place, planned.work.roll, terms)
             if dry_run:
-                return Progress([*progress.effects, *planned.effects]), planned.work.roll
+                return Progress([*progress.effects, *planned.effects], impact=impact), planned.work.roll
+            require_confirmed(impact, terms.drain.confirmed)
         progress = await self._advance([job], wait, progress)
         record = self._state.primaries.get(job.cluster_id)  # The progress is returned even without the lease.
         state = None if record is None else record.planned_work.roll
@@ -345,11 +357,14 @@ class PlannedWorkRequests:
         scope, release = Scope(endpoint), ReleaseTerms(terms.owner, undo_settings)
         ((cluster_id, (key,)),) = self._servers(scope).items()
         self._record(cluster_id)
+        forgetting = self._forgetting.describe(key)
         if dry_run:
             progress = await self.drain(scope, terms, wait, dry_run=True)
             progress.effects.append(f"{key} no longer replicates, and is forgotten; its data is kept")
             released = await self._forgetting.release({key: False}, release, dry_run=True)
-            return Progress([*progress.effects, *released.effects], settings_remain=released.settings_remain)
+            impact = describe_retirement(key, filter(None, (progress.impact, forgetting)))
+            return Progress([*progress.effects, *released.effects], "", released.settings_remain, impact)
+        require_confirmed(describe_retirement(key, [forgetting]), terms.confirmed)
         self._require_drain_allowed(cluster_id, [key])
         if (server := self._state.snapshot.at(key)) and server.responds and server.channels:
             self._node.policies.require(cluster_id, key)

@@ -49,6 +49,8 @@ from services.recovery.core.model.steps.catalogue import get_command_class
 from services.recovery.core.model.verification import Verification
 from services.recovery.core.procedures.changes.procedure import find_last_attempt, has_no_effect
 from services.recovery.core.procedures.engine.lease import LeaseState
+from services.recovery.core.procedures.engine.machine import is_cancellable
+from services.recovery.core.procedures.safety.loss import is_unacknowledged
 from services.recovery.core.rules.decision.attempts import Attempt
 from services.recovery.core.rules.decision.standbys import Standby
 from services.shared.advice.convert import advice_from_proto
@@ -65,6 +67,7 @@ from services.shared.mapping import (
     time_to_proto,
 )
 from services.shared.mysql.dialect import Dialect
+from services.shared.narration.plans import describe_change, describe_goal_reached, describe_plan
 from services.shared.narration.recoveries import format_outage, narrate
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import policy_to_proto
@@ -181,10 +184,10 @@ loss_to_proto = _map_with_sets(Loss, pb.Loss, "gtid_set", parts=["primary_gtid_s
 _errant_to_proto, _errant_from_proto = _map_with_sets(
     ExtraTransactions, pb.ExtraTransactions, "never_acknowledged", "possibly_acknowledged", "unknown"
 )
-change_plan_to_proto = mapping(
-    ChangePlan, pb.TopologyChange, names={"target": "source"}, without=("recovery_id", "state", "error")
+_change_plan_to_proto = mapping(
+    ChangePlan, pb.TopologyChange, names={"target": "source"}, without=("recovery_id", "state", "error", "impact")
 )[0]
-_plan_to_proto = mapping(Plan, pb.Plan, names={"failed": "instance", "followers": ""})[0]
+_plan_to_proto = mapping(Plan, pb.Plan, names={"failed": "instance", "followers": ""}, without=("impact",))[0]
 mapping(GateState, pb.PassedGate, names={"advice": ""})
 mapping(Acknowledgement, policy_pb2.Acknowledgement, names={"time": "acknowledge_time"})
 _recovery_to_proto, _recovery_from_proto = mapping(
@@ -216,7 +219,7 @@ def with_short_texts(candidates: Sequence[PromotionCandidate]) -> tuple[Promotio
 
 def rehearsal_to_proto(plan: Plan) -> health_pb2.Rehearsal:
     """Return the summary of a planned failover, without the positions that change with every write."""
-    message = plan_to_proto(replace(plan, candidates=(), steps=()))
+    message = _plan_to_proto(replace(plan, candidates=(), steps=()))
     message.loss.ClearField("acknowledged")
     return health_pb2.Rehearsal(
         successor=message.successor,
@@ -226,7 +229,24 @@ def rehearsal_to_proto(plan: Plan) -> health_pb2.Rehearsal:
 
 
 def plan_to_proto(plan: Plan) -> pb.Plan:
-    return _plan_to_proto(replace(plan, candidates=with_short_texts(plan.candidates)))
+    message = _plan_to_proto(replace(plan, candidates=with_short_texts(plan.candidates)))
+    message.impact.CopyFrom(
+        describe_plan(
+            message, is_cancellable=is_cancellable(plan.kind), loses_only_unacknowledged=is_unacknowledged(plan.loss)
+        )
+    )
+    return message
+
+
+def change_plan_to_proto(plan: ChangePlan) -> pb.TopologyChange:
+    """Return a planned change as message. For clients, a goal that is reached already is no refusal."""
+    if plan.is_goal_reached:
+        message = _change_plan_to_proto(replace(plan, refusal=None, refusal_reason=""))
+        message.impact.CopyFrom(describe_goal_reached(plan.refusal_reason))
+    else:
+        message = _change_plan_to_proto(plan)
+        message.impact.CopyFrom(describe_change(message))
+    return message
 
 
 def recovery_to_proto(recovery: Recovery, *, with_steps: bool = True) -> pb.Recovery:
@@ -280,7 +300,7 @@ def change_to_proto(recovery: Recovery) -> pb.TopologyChange:
     plan, steps = recovery.change, recovery.steps
     assert plan is not None
     latest = (replace(find_last_attempt(steps, step) or step, number=step.number) for step in plan.steps)
-    message = change_plan_to_proto(replace(plan, steps=tuple(latest)))
+    message = _change_plan_to_proto(replace(plan, steps=tuple(latest)))
     message.recovery_id = recovery.recovery_id
     unsuccessful = message.STATE_UNDONE if has_no_effect(plan.steps, steps) else message.STATE_FAILED
     message.state = _CHANGE_STATES.get(recovery.state, unsuccessful)

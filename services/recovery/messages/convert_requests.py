@@ -11,23 +11,32 @@ from typing import Any, Final
 
 from google.protobuf import duration_pb2
 from google.protobuf.message import Message
+from primacy.advice.v1.impact_pb2 import Impact
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, topology_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.recovery.core.model.change import ChangeKind, ChangeRequest, ServerFix
+from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRequest, ServerFix
+from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Precondition, RecoveryOptions, RecoverySelection
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.core.rules.decision.attempts import Attempt, RecoveryFilter
-from services.recovery.messages.convert import FINDING_KINDS, kind_from_proto, state_from_proto
+from services.recovery.messages.convert import (
+    FINDING_KINDS,
+    change_plan_to_proto,
+    kind_from_proto,
+    plan_to_proto,
+    state_from_proto,
+)
 from services.shared.advice.convert import advice_from_proto
 from services.shared.mapping import duration_from_proto
+from services.shared.narration.impact import get_confirmed_successor, gives_up_data, require_confirmed
 from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.runtime.rpc import requests
 from services.shared.runtime.rpc.paging import Place
-from services.shared.runtime.rpc.requests import Parser, key_from_request, words_from_request
+from services.shared.runtime.rpc.requests import Parser, confirmed_of, digest_of, key_from_request, words_from_request
 from services.shared.runtime.security.callers import current_caller
 from services.shared.topology.key import InstanceKey
 
@@ -74,11 +83,21 @@ def options_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRe
     )
 
 
-def precondition_from_request(request: Timed | pb.StartRejoinRequest | pb.StartRebuildRequest) -> Precondition:
-    epoch = request.expected_epoch if request.HasField("expected_epoch") else None
-    if isinstance(request, pb.StartFailoverRequest | pb.StartSwitchoverRequest) and request.expected_successor:
-        return Precondition(epoch, key_from_request(request.expected_successor, "expected_successor"))
-    return Precondition(epoch)
+def precondition_from_request(request: Any) -> Precondition:
+    """Return what a request for a recovery or a topology change is bound to."""
+    confirmed = confirmed_of(request)
+    successor = getattr(request, "expected_successor", "") or get_confirmed_successor(confirmed)
+    return Precondition(
+        epoch=request.expected_epoch if request.HasField("expected_epoch") else None,
+        successor=key_from_request(successor, "expected_successor") if successor else None,
+        confirm=None if confirmed is None else partial(_require_within, confirmed),
+        is_lossless=confirmed is not None and not gives_up_data(confirmed),
+        request_digest=digest_of(request),
+    )
+
+
+def _require_within(confirmed: Impact, plan: Plan | ChangePlan) -> None:
+    require_confirmed((plan_to_proto(plan) if isinstance(plan, Plan) else change_plan_to_proto(plan)).impact, confirmed)
 
 
 def _channel(name: str, field: str) -> str:
@@ -162,6 +181,7 @@ def change_request_from_proto(message: Message) -> ChangeRequest:
     del given["validate_only"]
     given.pop("enabled", None)
     given.pop("cluster", None)
+    given.pop("confirmed", None)
     return ChangeRequest(kind, target=given.pop("source", None), **given)
 
 
@@ -177,6 +197,7 @@ def gtid_request_from_proto(message: Message, primary_of: Callable[[str], Instan
     """Return a request of `EnableClusterGtid` as value; `primary_of` gets the name of its cluster."""
     given = requests.fields_from_request(message, "cluster", **{**_PARSERS, "timeout": _catch_up})
     del given["validate_only"]
+    given.pop("confirmed", None)
     primary = primary_of(given.pop("cluster"))
     return ChangeRequest(ChangeKind.ENABLE_CLUSTER_GTID, primary, **{"timeout": _MAX_TIMEOUT, **given})
 
@@ -208,7 +229,8 @@ def which_from_request(request: policy_pb2.AcknowledgeRequest) -> tuple[registry
             raise InvalidField("which", "is required: a recovery, a cluster, an instance, or all")
 
     required = () if which in (None, "all") else (which,)
-    fields = partial(requests.fields_from_request, request, *required, **_PARSERS, reason=_required_reason)
+    parse_reason = words_from_request if request.validate_only else _required_reason
+    fields = partial(requests.fields_from_request, request, *required, **_PARSERS, reason=parse_reason)
     given, _ = parse_all(fields=fields, which=require_which).values()
     selection = RecoverySelection(
         recovery_id=given.get("recovery_id", ""), cluster_id=request.cluster, failed=given.get("instance")

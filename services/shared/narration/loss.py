@@ -7,7 +7,7 @@ from typing import Final
 
 from primacy.recovery.v1.recovery_pb2 import Loss
 
-from services.shared.topology.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet, abbreviated
+from services.shared.topology.gtid import GtidSet, abbreviated
 
 _MAX_GTID_SET: Final = 200
 _NAMES: Final = {Loss.STATE_PROVEN_NONE: "none, proven", Loss.STATE_BOUNDED: "bounded", Loss.STATE_UNKNOWN: "unknown"}
@@ -54,7 +54,15 @@ def count_lost(loss: Loss) -> int | None:
     """Return the most transactions that are lost; None if that is unknown, or the record has only a part of the set."""
     if loss.state != Loss.STATE_BOUNDED:
         return 0 if loss.state == Loss.STATE_PROVEN_NONE else None
-    try:
-        return (MysqlGtidSet if ":" in loss.gtid_set else MariadbGtidSet).parse(loss.gtid_set).count() or None
-    except GtidFormatError:
-        return None
+    return count_transactions(loss.gtid_set)
+
+
+def count_transactions(gtid_set: str) -> int | None:
+    """Return the size of a recorded set; None if it is empty or was shortened."""
+    return GtidSet.recorded(gtid_set).or_empty().count() or None
+
+
+def describe_transactions(gtid_set: str) -> str:
+    """Return a recorded set with its size: `72 transactions (0-1-101-172)`."""
+    count = count_transactions(gtid_set)
+    return f"{count or 'some'} transaction{'s' * (count != 1)} ({abbreviated(gtid_set, _MAX_GTID_SET)})"

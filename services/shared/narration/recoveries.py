@@ -37,14 +37,14 @@ _MOVE: Final = _Words(
     "the replicas of {failed} now replicate from {successor}",
     "{failed} has failed, and its replicas were moved",
 )
-_FAILOVERS: Final[Mapping[int, _Words]] = {
+FAILOVERS: Final[Mapping[int, _Words]] = {
     pb.RECOVERY_KIND_DEAD_PRIMARY: _FAILOVER,
     pb.RECOVERY_KIND_DEAD_CO_PRIMARY: _FAILOVER,
     pb.RECOVERY_KIND_FORCED_FAILOVER: _FAILOVER._replace(news=_AS_REQUESTED),
     pb.RECOVERY_KIND_FORCED_TAKEOVER: _FAILOVER._replace(news=_AS_REQUESTED),
 }
 _WORDS: Final[Mapping[int, _Words]] = {
-    **_FAILOVERS,
+    **FAILOVERS,
     pb.RECOVERY_KIND_SWITCHOVER: _Words("switchover", "switchover {failed} -> {successor}", _PROMOTED, _AS_REQUESTED),
     pb.RECOVERY_KIND_DEAD_INTERMEDIATE: _MOVE,
     pb.RECOVERY_KIND_DEAD_GROUP_MEMBER: _MOVE,
@@ -130,7 +130,7 @@ def narrate(recovery: pb.Recovery) -> pb.Narrative:
     kind, loss, words = recovery.kind, recovery.loss, _WORDS.get(recovery.kind, _OF_LATER_RELEASE)
     names = {"failed": recovery.instance or "-", "successor": recovery.successor or "?"}
     has_succeeded, is_restart = recovery.state in SUCCEEDED, kind == pb.RECOVERY_KIND_RESTARTED_PRIMARY
-    is_promotion = kind in _FAILOVERS or kind == pb.RECOVERY_KIND_SWITCHOVER
+    is_promotion = kind in FAILOVERS or kind == pb.RECOVERY_KIND_SWITCHOVER
     has_published = is_promotion and (has_succeeded or recovery.epoch > 0)
     is_lossy = recovery.HasField("loss") and loss.state != loss.STATE_PROVEN_NONE
     narrative = pb.Narrative(
@@ -145,7 +145,7 @@ def narrate(recovery: pb.Recovery) -> pb.Narrative:
         may_have_lost=is_lossy and (has_published or (is_restart and bool(loss.doubt))),
         found_loss=is_lossy and kind in _COMPARISONS and bool(loss.gtid_set),
     )
-    if recovery.HasField("loss") and (kind in _FAILOVERS or is_restart or narrative.may_have_lost):
+    if recovery.HasField("loss") and (kind in FAILOVERS or is_restart or narrative.may_have_lost):
         narrative.loss = describe_loss(loss, recovery.instance)
         if (count := count_lost(loss)) is not None:
             narrative.max_lost_transactions = min(count, 2**64 - 1)
@@ -155,6 +155,10 @@ def narrate(recovery: pb.Recovery) -> pb.Narrative:
 
 def name_procedure(kind: int) -> str:
     return _WORDS.get(kind, _OF_LATER_RELEASE).procedure
+
+
+def summarize_plan(plan: pb.Plan) -> str:
+    return _WORDS.get(plan.kind, _OF_LATER_RELEASE).summary.format(failed=plan.instance, successor=plan.successor)
 
 
 def format_outage(outage: timedelta) -> str:
@@ -210,7 +214,7 @@ def _make_headline(recovery: pb.Recovery, narrative: pb.Narrative, news: str) ->
         return f"{news}; TRANSACTIONS MAY BE LOST" if narrative.may_have_lost else news
     if recovery.state != pb.Recovery.STATE_FAILED:
         return f"the {narrative.procedure} {_conclude(recovery)}"
-    if recovery.kind in _FAILOVERS:
+    if recovery.kind in FAILOVERS:
         return f"{failed} has failed, and there is NO NEW PRIMARY: the failover failed"
     if recovery.kind == pb.RECOVERY_KIND_FENCE:
         return f"the former primary {failed} came back and STILL ACCEPTS WRITES: it could not be fenced"

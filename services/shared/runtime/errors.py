@@ -9,6 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from primacy.advice.v1.impact_pb2 import Impact
+
 
 class DomainError(Exception):
     """A call failed for a reason that is reported to the caller.
@@ -202,3 +204,27 @@ class UpgradeUnfinished(DomainError):
             f"{self.feature} needs group version {self.required}, and the group uses {self.active}: finish the upgrade"
             " first. The version rises ten minutes after the last upgrade, or with `primacy node raise-version`"
         )
+
+
+@dataclass
+class PlanChanged(DomainError):
+    """A request would do or give up more than the plan that its caller has confirmed; `news` has the sentences."""
+
+    news: str
+    impact: Impact
+
+    def facts(self) -> dict[str, str]:
+        return {"headline": self.impact.headline}
+
+    def __str__(self) -> str:
+        return f"the plan has changed, so nothing was done. {self.news} Review the new plan, and confirm that"
+
+
+@dataclass
+class RequestIdReused(DomainError):
+    """A request id was used before for a different request."""
+
+    request_id: str
+
+    def __str__(self) -> str:
+        return f"request id {self.request_id} was already used for a different request; use a new one"

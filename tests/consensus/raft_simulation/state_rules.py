@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from services.consensus.core.errors import RequestIdReused
 from services.consensus.core.raft.model import Entry, EntryKind
 from services.consensus.core.state.commands import (
     AdoptRecovery,
@@ -21,7 +20,7 @@ from services.consensus.core.state.commands import (
     RemoveItem,
 )
 from services.consensus.core.state.machine import RECOVERY_LEASE, EntryResult
-from services.shared.runtime.errors import DomainError
+from services.shared.runtime.errors import DomainError, RequestIdReused
 
 if TYPE_CHECKING:
     from tests.consensus.raft_simulation.node import Node

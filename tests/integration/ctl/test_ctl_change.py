@@ -98,7 +98,7 @@ async def test_every_command_asks_for_what_it_says(capsys: pytest.CaptureFixture
             assert "@" in request.owner
             assert {name: field(request, name) for name in fields} == fields
     assert {method for _, method, _ in COMMANDS} == set(methods) - {"EnableClusterGtid", "ConfigureServers"}
-    assert "relocate a:3306 below b:3306: planned" in capsys.readouterr().out
+    assert ": planned  (nothing was changed)" in capsys.readouterr().out
 
 
 async def test_every_change_names_the_epoch_and_ends_with_a_sentence(capsys: pytest.CaptureFixture[str]) -> None:

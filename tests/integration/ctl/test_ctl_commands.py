@@ -360,7 +360,7 @@ async def test_recovery_is_requested_for_the_epoch_at_the_start_or_the_given_one
 
 
 async def test_switchover_and_failover_ask_for_what_was_said_and_tell_the_plan() -> None:
-    plan = recovery_pb2.Plan(instance=P, successor=R, kind=recovery_pb2.RECOVERY_KIND_SWITCHOVER)
+    plan = recovery_pb2.Plan(instance=P, successor=R, impact={"headline": "Replace p with r"})
     switchover = recovery_pb2.StartSwitchoverResponse(plan=plan)
     refused = recovery_pb2.Plan(instance=P, refusal=recovery_pb2.PLAN_REFUSAL_NO_REPLICAS)
     async with one_node(
@@ -370,7 +370,7 @@ async def test_switchover_and_failover_ask_for_what_was_said_and_tell_the_plan()
         other = await ask(node, "failover", "shop", "--catch-up", "3s", "--plan")
 
     assert (shown.code, other.code) == (0, 1)
-    assert "promote r:3306" in shown.out
+    assert "Replace p with r" in shown.out
     (first, second) = [request for name, request in node.asked if name.startswith("Start")]
     assert (first.cluster, first.successor, first.reason) == ("shop", R, "kernel")
     assert first.validate_only
@@ -526,13 +526,15 @@ async def test_full_status_lists_each_member_once_by_the_name_that_the_group_use
 @pytest.mark.parametrize("name", ["Failover", "Switchover"])
 async def test_promotion_is_requested_for_the_epoch_and_the_target_that_were_shown(name: str) -> None:
     failed = recovery(recovery_pb2.Recovery.STATE_FAILED)
-    answer = getattr(recovery_pb2, f"Start{name}Response")(plan={"instance": P, "successor": R}, recovery=failed)
+    answer = getattr(recovery_pb2, f"Start{name}Response")(
+        plan={"instance": P, "successor": R, "impact": {"headline": "Replace p with r"}}, recovery=failed
+    )
     ending = [recovery_pb2.WatchRecoveryResponse(recovery=failed)]
     async with one_node(**{f"Start{name}": answer}, WatchRecovery=ending) as node:
         done = await ask(node, name.lower(), "shop")
 
     dry_run, request = (request for method, request in node.asked if method == f"Start{name}")
-    assert (done.code, done.out.splitlines()[0]) == (1, "replacing p:3306 (epoch 3) with r:3306")
+    assert (done.code, done.out.splitlines()[0]) == (1, "Replace p with r")
     assert (dry_run.validate_only, request.validate_only) == (True, False)
     assert (request.expected_epoch, request.expected_successor) == (3, R)
 

@@ -54,14 +54,13 @@ async def test_switchover_is_carried_out_by_whoever_leads_and_survives_the_death
             await assert_only_writable(fleet, fleet["r1"])
             await insert(fleet["r1"], 1)
 
-            # Too late: it has ended. And there is nobody to hand over to where the role is already.
+            # Too late: it has ended.
             cancel = pb.CancelRecoveryRequest(recovery_id=started.recovery_id)
             with pytest.raises(grpc.aio.AioRpcError) as refused:
                 await leader.recovery.CancelRecovery(cancel, timeout=30)
             assert parse_error(refused.value).reason == "TOO_LATE_TO_CANCEL"
-            with pytest.raises(grpc.aio.AioRpcError) as refused:
-                await start(leader, fleet["r1"], fleet["r1"])
-            assert parse_error(refused.value).metadata["refusal"] == "SUCCESSOR_NOT_DIRECT_REPLICA"
+            again = pb.StartSwitchoverRequest(cluster=fleet["r1"].endpoint, successor=fleet["r1"].endpoint)
+            assert (await leader.recovery.StartSwitchover(again, timeout=30)).plan.impact.changes_nothing
 
             await suite.settled(fleet, primary=fleet["r1"])
             leader = await suite.leader()

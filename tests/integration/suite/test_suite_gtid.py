@@ -86,7 +86,7 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
             await eventually(lambda: writer.count > count + 10, within=20)
         assert writer.count == writer.offered
         assert not is_mysql or [await replica.variable("super_read_only") for replica in (a, b)] == ["ON", "ON"]
-        assert "already uses GTIDs" in await operator.run("cluster enable-gtid shop", code=1)
+        assert "already uses GTIDs" in await operator.run("cluster enable-gtid shop")
 
         # Without GTIDs, a failover loses a replica that is behind the others.
         for replica in (a, b):

@@ -40,14 +40,14 @@ REQUESTS: dict[Callable[..., Request], list[Request]] = {
             advised.stop_waiting_for_replicas, advised.adopt, advised.split, advised.forget, advised.undrain,
             advised.set_partner, advised.inject_errant, advised.purge_logs,
             advised.delete_server_key, advised.confirm_data, discovery_of,
-            advised.verify,
+            advised.verify, advised.drain,
         )
     },
     **{
         request: [request(SERVER), request(SERVER, "the old shop")]
         for request in (
             advised.start_replication, advised.restart_replication, advised.reset_replication, advised.reattach,
-            advised.repoint, advised.skip_transaction, advised.failover,
+            advised.repoint, advised.skip_transaction, advised.failover, advised.stop_replication, advised.detach,
         )
     },
     **{request: [request("shop")] for request in (advised.enable_gtid, advised.resume, advised.forget_router)},
@@ -60,6 +60,9 @@ REQUESTS: dict[Callable[..., Request], list[Request]] = {
     advised.resume_with_loss: [advised.resume_with_loss("shop", SERVER)],
     advised.accepting_loss: [advised.accepting_loss(advised.failover(SERVER, name)) for name in ("", "dr")],
     advised.failover_to: [advised.failover_to(SERVER, InstanceKey("db9", 3306))],
+    advised.switchover_to: [advised.switchover_to(SERVER, InstanceKey("db9", 3306))],
+    advised.cancel: [advised.cancel(ID)],
+    advised.begin_downtime: [advised.begin_downtime(CLUSTER, ID), advised.begin_downtime(Scope("", SERVER), "db1")],
     advised.relocate: [advised.relocate(SERVER, InstanceKey("db9", 3306))],
     advised.acknowledge: [advised.acknowledge(SERVER), advised.acknowledge(ID)],
     advised.read_only: [advised.read_only(SERVER, on=True), advised.read_only(SERVER, on=False)],

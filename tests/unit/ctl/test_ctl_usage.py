@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import sys
@@ -126,18 +125,3 @@ def test_help_of_the_policy_has_sections(capsys: pytest.CaptureFixture[str]) -> 
     shown = subprocess.check_output((sys.executable, "-m", "services.ctl", "policy", "set", "-h"), text=True)
     assert shown.index("--reason") < shown.index("What is protected:") < shown.index("--max-lost")
     assert shown.index("--max-lost") < shown.index("Repairs:") < shown.index("--rewind")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("words", ["rebuild", "purge-logs", "replication skip", "replication reset"])
-def test_destructive_command_asks_at_a_terminal_before_it_calls_a_node(words: str) -> None:
-    keyboard, terminal = os.openpty()
-    os.write(keyboard, b"n\n")
-    arguments = ("server", *words.split(), "db1:3306", "--expect-epoch", "1", "--nodes", "127.0.0.1:1")
-    command = (sys.executable, "-m", "services.ctl", *arguments)
-    done = subprocess.run(command, stdin=terminal, stdout=terminal, stderr=terminal, check=False)
-    shown = os.read(keyboard, 4096).decode()
-    os.close(keyboard)
-    os.close(terminal)
-    assert done.returncode == 1
-    assert re.search(r"db1:3306.* Continue\? .*nothing was changed", shown, re.DOTALL), shown

@@ -11,7 +11,7 @@ from google.protobuf.duration_pb2 import Duration
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import consensus_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import change_pb2, policy_pb2, recovery_pb2, topology_pb2
+from primacy.recovery.v1 import policy_pb2, recovery_pb2, topology_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
 from lab.nodes.certificates import Authority, bearer_token, trust_state
@@ -359,10 +359,8 @@ async def test_recoveries_have_pages_and_numbers() -> None:
 
 async def test_replica_can_replicate_from_its_source() -> None:
     node = ScriptedNode(cluster_named("shop", 1))
-    refused = recovery_pb2.TopologyChange(
-        refusal=change_pb2.CHANGE_REFUSAL_NOTHING_TO_DO, refusal_reason="b already replicates from a"
-    )
-    node.answers["Relocate"] = lambda _: topology_pb2.RelocateResponse(change=refused)
+    reached = recovery_pb2.TopologyChange(impact={"changes_nothing": True})
+    node.answers["Relocate"] = lambda _: topology_pb2.RelocateResponse(change=reached)
     async with node.behind_gateway() as port:
         assert (await fetch(port, "/api/can-replicate-from/b/3306/a/3306")).json["Message"] == "true"
 

@@ -125,7 +125,7 @@ def test_file_that_is_not_there_and_instance_that_is_not_in_it(
 
 COMMANDS = [
     pytest.param(["p:3306", "--output", "json"], 0, "", id="json"),
-    pytest.param(["p:3306"], 0, "promote a:3306", id="text"),
+    pytest.param(["p:3306"], 0, "Fail over from p:3306 to a:3306", id="text"),
     pytest.param(["p:3306", "--kind", "nonsense"], 2, "", id="unknown kind"),
     pytest.param(["z:1"], 3, "", id="unknown instance"),
 ]

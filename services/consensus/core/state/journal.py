@@ -21,15 +21,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from services.consensus.core.errors import (
-    AntiFlapping,
-    HoldOpen,
-    RecoveryClosed,
-    RecoveryOpen,
-    RequestIdReused,
-    StepEnded,
-    TooManyStops,
-)
+from services.consensus.core.errors import AntiFlapping, HoldOpen, RecoveryClosed, RecoveryOpen, StepEnded, TooManyStops
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     AdoptRecovery,
@@ -60,7 +52,13 @@ from services.consensus.core.state.rows import (
     delete,
     put,
 )
-from services.shared.runtime.errors import DomainError, InvalidField, RecoveryUnknown, StaleFencingToken
+from services.shared.runtime.errors import (
+    DomainError,
+    InvalidField,
+    RecoveryUnknown,
+    RequestIdReused,
+    StaleFencingToken,
+)
 
 MAX_CLOSED: Final = 1_000
 """Maximum number of closed records; registering a recovery deletes the oldest.

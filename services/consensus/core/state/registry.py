@@ -262,14 +262,17 @@ class Registry:
 
     def policy_of(self, cluster_id: str, pending: Item | None = None) -> Policy:
         """Return the effective policy of a cluster (empty: the fleet), as if a `pending` policy were stored."""
+        return effective_policy(self.policy_view(cluster_id, pending), cluster_id)
+
+    def policy_view(self, cluster_id: str, pending: Item | None = None) -> shared.Registry:
+        """Return the items that decide the policy of a cluster (empty: the fleet), with a `pending` policy."""
         items = filter(None, (self.get(POLICY, FLEET), self.get(POLICY, cluster_key(cluster_id)), pending))
         state = self.get("durability_state", cluster_id)
-        registry = shared.Registry(
+        return shared.Registry(
             policies={Scope.of(item.value): item.value for item in items},
             durability={} if state is None else {cluster_id: state.value},
             group_version=self._group_version(),
         )
-        return effective_policy(registry, cluster_id)
 
     def cluster_named(self, alias: str) -> str | None:
         """Return the id of the cluster that has exactly this alias."""

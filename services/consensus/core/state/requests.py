@@ -15,19 +15,12 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from services.consensus.core.errors import (
-    AliasTaken,
-    Contradiction,
-    ItemChanged,
-    ItemUnknown,
-    RegistryFull,
-    RequestIdReused,
-)
+from services.consensus.core.errors import AliasTaken, Contradiction, ItemChanged, ItemUnknown, RegistryFull
 from services.consensus.core.state.commands import Command, Origin, RegistryCommand, encode_command
 from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.registry import Item
 from services.consensus.core.state.rows import REQUESTS, Change, Record, Row, RowsOf, delete, put
-from services.shared.runtime.errors import DomainError
+from services.shared.runtime.errors import DomainError, RequestIdReused
 
 StoredAnswer = Item | PublishedPrimary | DomainError
 """Results that can be stored."""

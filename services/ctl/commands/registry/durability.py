@@ -16,16 +16,9 @@ from services.ctl.session import CommandSession
 from services.ctl.text import Line, dim, endpoint_text, line, one_screen, strong, wrapped
 from services.ctl.views.plan import full_plan_hint, price_lines, steps_by_purpose, warning_lines
 from services.shared.mysql.option_file import SECTION
-from services.shared.registry.policy import Durability, value_text, values_of
+from services.shared.registry.policy import value_text, values_of
 from services.shared.runtime.clock import monotonic_s
 
-_STRICT: Final = "without one, no commit completes; a failover that could lose an acknowledged write is refused"
-_PRICES: Final = {
-    Durability.ASYNC: "a failover may lose acknowledged writes; commits that wait now are acknowledged",
-    Durability.SEMI_SYNC: "each commit takes a round trip to a replica; after a timeout, writes are unprotected",
-    Durability.STRICT: "each commit takes a round trip to a replica",
-    Durability.STRICT_CROSS_SITE: "each commit takes a round trip to a replica in another site",
-}
 _MAX_S: Final = 60.0
 _POLL_S: Final = 0.5
 _PLANS_AT_ONCE: Final = 8
@@ -78,22 +71,10 @@ async def _plan_at(
     return (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
 
 
-def degradation_price(policy: registry_pb2.Policy) -> str:
-    """Return what `degrade_after` of a stored policy costs; empty if it is off."""
-    if not (delay := policy.degrade_after.ToTimedelta()):
-        return ""
-    return (
-        f"commits continue after {value_text(delay)} without a replica; until one has caught up, new writes have only"
-        " one copy, and a failover needs the primary's agent"
-    )
-
-
-def durability_lines(policy: registry_pb2.Policy, plan: recovery_pb2.Plan, *, full: bool = False) -> list[Line]:
-    """Return the steps, the price, and what a single failure would lead to; `full` adds the statements."""
+def durability_lines(plan: recovery_pb2.Plan, *, full: bool = False) -> list[Line]:
+    """Return the steps, and what a single failure would lead to; `full` adds the statements."""
     lines = [line(f"no server is changed now: {plan.refusal_reason}")] if plan.refusal else []
-    durability = values_of(policy)["durability"]
-    cost = _PRICES[durability] + (f"; {degradation_price(policy) or _STRICT}" if durability.is_strict else "")
-    price = [line(strong(f"price of {value_text(durability)}"), f": {cost}"), *warning_lines(plan)]
+    price = warning_lines(plan)
     price += price_lines(text.partition(" ")[0] for step in plan.steps for text in option_file_lines(step))
     if not full:
         steps = [step for step in plan.steps if step.statements]

@@ -10,14 +10,14 @@ from datetime import timedelta
 from typing import Annotated, Any, Final, TypedDict, get_args, get_type_hints
 
 import typer
+from primacy.advice.v1.impact_pb2 import Impact
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
-from services.ctl.arguments import FullPlanOption, names_instance, parse_endpoint, parse_optional_span
+from services.ctl.arguments import FullPlanOption, YesOption, names_instance, parse_endpoint, parse_optional_span
 from services.ctl.client import RECOVERY, REGISTRY
 from services.ctl.commands.registry.durability import (
     await_durability,
-    degradation_price,
     durability_lines,
     option_file_lines,
     plan_durability,
@@ -31,12 +31,15 @@ from services.ctl.commands.registry.requests import (
     WhyOption,
     item_command,
     set_subject,
-    write,
+    suggesting_force,
 )
+from services.ctl.confirmation import bind, dry_run
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
+from services.ctl.prompt import can_ask
 from services.ctl.session import CommandSession, command, continues
 from services.ctl.text import line, wrapped
+from services.ctl.views.impact import impact_lines
 from services.ctl.views.registry import planned_policy_line, standing_lines, written_line
 from services.shared.registry.policy import (
     FIELDS,
@@ -46,6 +49,7 @@ from services.shared.registry.policy import (
     option_name,
     stored_policy,
     value_text,
+    values_of,
 )
 from services.shared.runtime.config.values import parse_duration, parse_size
 
@@ -121,6 +125,7 @@ class PolicyOrPlan(TypedDict, total=False):
     """The policy as it is stored, or with --plan as it would be; `plan` instead with --plan and --durability."""
 
     policy: pb.Policy
+    impact: Impact
     plan: recovery_pb2.Plan
 
 
@@ -138,10 +143,12 @@ async def set_policy(
     full: FullPlanOption = False,
     span: ExpiryOption = "",
     force: ForceOption = False,
+    yes: YesOption = False,
     **options: Any,
 ) -> None:
     """Set fields of the policy of a scope, and keep its others. Fields that it does not set are inherited.
 
+    It shows each value before and after. At a terminal, it asks before it gives up protection, and with --replace.
     With --durability for a cluster, it shows the statements and the price, and waits until they are in force.
     Exit code 2 if the policy contradicts itself or related policies.
     """
@@ -157,44 +164,45 @@ async def set_policy(
     )
     request.update_mask.paths.extend(["*"] if replace else [*values, "expire_after"])
     await set_subject(session.suite, request, scope)
+    if "durability" in values and request.policy.instance:
+        problem = "durability is set for a cluster or the fleet, not for one server"
+        raise CtlError(f"{problem}; name the cluster as `primacy cluster primaries` lists it", Exit.USAGE)
+    with suggesting_force():
+        planned = await dry_run(session, REGISTRY.call(lambda stub: stub.SetPolicy, request))
     if "durability" in values:
-        await _set_durability(session, request, scope, values["durability"], only_plan=plan, full=full)
-        return
-    if plan:
-        policy = await _validate(session, request)
-        session.show(lambda: wrapped([planned_policy_line(policy, scope)]), {"policy": policy})
+        await _set_durability(session, request, scope, planned.impact, only_plan=plan, full=full, yes=yes)
+    elif plan:
+        lines = wrapped([*impact_lines(planned.impact), planned_policy_line(planned.policy, scope)])
+        session.show(lambda: lines, {"policy": planned.policy, "impact": planned.impact})
     else:
-        await _store(session, request, scope)
-    if price := degradation_price(request.policy):
-        session.show_progress(line(f"price: {price}"))
+        session.show_progress(*impact_lines(planned.impact))
+        await _store(session, request, scope, planned.impact, yes=yes)
 
 
-async def _store(session: CommandSession[PolicyOrPlan], request: pb.SetPolicyRequest, scope: str) -> None:
-    policy = await write(session.suite, lambda stub: stub.SetPolicy, request)
-    session.show(lambda: wrapped([written_line(policy, scope)]), {"policy": policy})
-
-
-async def _validate(session: CommandSession[PolicyOrPlan], request: pb.SetPolicyRequest) -> pb.Policy:
-    """Return the policy that a request would store; raise `CtlError` if it would be refused."""
-    dry_run = pb.SetPolicyRequest(validate_only=True)
-    dry_run.MergeFrom(request)
-    return (await session.suite.leader(REGISTRY.call(lambda stub: stub.SetPolicy, dry_run))).policy
+async def _store(
+    session: CommandSession[PolicyOrPlan], request: pb.SetPolicyRequest, scope: str, impact: Impact, *, yes: bool
+) -> None:
+    if not yes and can_ask(session.output):
+        is_replacing = "*" in request.update_mask.paths and bool(impact.value_changes)
+        bind(request, impact, asks=is_replacing or bool(impact.gives_up))
+    stored = await session.suite.leader(REGISTRY.call(lambda stub: stub.SetPolicy, request))
+    session.show(
+        lambda: wrapped([written_line(stored.policy, scope)]), {"policy": stored.policy, "impact": stored.impact}
+    )
 
 
 async def _set_durability(
     session: CommandSession[PolicyOrPlan],
     request: pb.SetPolicyRequest,
     scope: str,
-    durability: Durability,
+    impact: Impact,
     *,
     only_plan: bool,
     full: bool,
+    yes: bool,
 ) -> None:
     """Show the plan, store the policy, and wait for its effect. It can be lowered while the primary is down."""
-    if request.policy.instance:
-        problem = "durability is set for a cluster or the fleet, not for one server"
-        raise CtlError(f"{problem}; name the cluster as `primacy cluster primaries` lists it", Exit.USAGE)
-    resulting = await _validate(session, request)
+    durability: Durability = values_of(request.policy)["durability"]
     if not request.policy.cluster_id and durability is not Durability.ASYNC and not request.force:
         await require_fleet_privileges(session, request.policy)
     is_checked = bool(request.policy.cluster_id) and (only_plan or not request.force)
@@ -205,10 +213,11 @@ async def _set_durability(
     is_text = session.output is not OutputFormat.JSON
     if only_plan or is_text:
         needs_operator = not only_plan and any(step.remaining_statements for step in plan.steps)  # Never cut short.
-        session.show(lambda: durability_lines(resulting, plan, full=full or needs_operator), {"plan": plan})
+        session.show_progress(*impact_lines(impact))
+        session.show(lambda: durability_lines(plan, full=full or needs_operator), {"plan": plan, "impact": impact})
     if only_plan:
         return
-    await _store(session, request, scope)
+    await _store(session, request, scope, impact, yes=yes)
     if is_held:
         raise CtlError(f"the policy is stored, but not applied while {plan.refusal_reason}", Exit.REFUSED)
     if is_checked and not plan.refusal:
@@ -223,9 +232,24 @@ async def _set_durability(
             )
 
 
-@item_command(app, "delete", pb.DeletePolicyRequest)
-def delete(subject: ScopeArgument) -> None:
-    """Delete the policy of a scope, which then inherits from the wider one. Exit code 3 if it has none."""
+@command(app, "delete")
+async def delete(by: Author, session: CommandSession[pb.Policy], scope: ScopeArgument, yes: YesOption = False) -> None:
+    """Delete the policy of a scope, which then inherits from the wider one. Exit code 3 if it has none.
+
+    It shows each value before and after. At a terminal, it asks before it gives up protection.
+    """
+    request = pb.DeletePolicyRequest(**by.fields)
+    await set_subject(session.suite, request, scope)
+    call = REGISTRY.call(lambda stub: stub.DeletePolicy, request)
+    is_bound = not yes and can_ask(session.output)
+    if is_bound:
+        impact = (await dry_run(session, call)).impact
+        session.show_progress(*impact_lines(impact))
+        bind(request, impact, asks=bool(impact.gives_up))
+    deleted = await session.suite.leader(call)
+    if not is_bound:
+        session.show_progress(*impact_lines(deleted.impact))
+    session.show(lambda: wrapped([written_line(deleted.policy, scope, removed=True)]), deleted.policy)
 
 
 @item_command(app, "list", pb.ListPoliciesRequest)

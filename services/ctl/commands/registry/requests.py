@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Annotated, Any, TypeVar
@@ -103,15 +103,22 @@ async def write(
         subject: Scope or cluster of the request as the user named it; empty = it has none.
         removes: The item no longer exists afterwards.
     """
-    try:
+    with nullcontext() if removes else suggesting_force():
         if subject:
             await set_subject(suite, request, subject)
         response = await suite.leader(REGISTRY.call(method, request))
+    return getattr(response, response.DESCRIPTOR.fields[0].name)
+
+
+@contextmanager
+def suggesting_force() -> Iterator[None]:
+    """Add --force to the error for an item of an unknown server."""
+    try:
+        yield
     except CtlError as error:
-        if removes or error.exit_code is not Exit.NOT_FOUND or "instance" not in str(error):
+        if error.exit_code is not Exit.NOT_FOUND or "instance" not in str(error):
             raise
         raise CtlError(f"{error}; use --force to accept it anyway", error.exit_code) from None
-    return getattr(response, response.DESCRIPTOR.fields[0].name)
 
 
 async def _await_alias(suite: Suite, alias: str) -> None:

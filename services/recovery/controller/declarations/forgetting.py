@@ -10,6 +10,8 @@ from datetime import timedelta
 from functools import partial
 from typing import Final, NamedTuple
 
+from primacy.advice.v1.impact_pb2 import Impact
+
 from services.recovery.controller.declarations.records import AGAIN_S, Outcome, Records
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.cluster.situation import instance_of
@@ -24,9 +26,11 @@ from services.recovery.core.rules.decision import declarations
 from services.recovery.core.rules.decision.declarations import Declaration
 from services.recovery.ports import Monitoring
 from services.shared.group.record import Pause
+from services.shared.narration.work import describe_forgetting
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InstanceUnknown
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 
 _RELEASE_PAUSE: Final = timedelta(minutes=1)
 
@@ -56,6 +60,22 @@ class Forgetting:
         self._records = records
         self._node, self._state = records.app.node, records.app.node.state
         self._monitoring = monitoring
+
+    def describe(self, endpoint: InstanceKey) -> Impact:
+        """Return the impact of forgetting a server."""
+        key = self._state.snapshot.known_as(endpoint)
+        cluster = self._node.cluster(self._records.cluster_of_member(key))
+        member, primary = cluster.member_at(key), cluster.primary
+        is_holder = (
+            member is not None
+            and member is not primary
+            and (
+                member.role not in (Role.REPLICA, Role.LEFT, Role.COPYING)
+                or bool(member.instance and member.instance.errant_gtid_set)
+                or (member.is_absent and primary is not None and primary.is_absent)  # It may have acknowledged last.
+            )
+        )
+        return describe_forgetting(str(key), is_cluster=False, unique_holders=[key] if is_holder else [])
 
     async def forget(self, endpoint: InstanceKey, terms: ReleaseTerms, *, dry_run: bool) -> Outcome:
         """Remove a server from its cluster's stored member list, if it is listed, and stop monitoring it."""

@@ -52,6 +52,15 @@ def switchover(primary: InstanceKey) -> Request:
     return Request.of(_RECOVERY + "StartSwitchover", fields, "switchover", primary, "--choose")
 
 
+def switchover_to(primary: InstanceKey, successor: InstanceKey) -> Request:
+    fields = {"cluster": primary, "successor": successor, "start_replication": True}
+    return Request.of(_RECOVERY + "StartSwitchover", fields, "switchover", primary, "--to", successor)
+
+
+def cancel(recovery_id: str) -> Request:
+    return Request.of(_RECOVERY + "CancelRecovery", {"recovery_id": recovery_id}, "cancel", recovery_id)
+
+
 def rejoin(server: InstanceKey) -> Request:
     return Request.of(_RECOVERY + "StartRejoin", {"instance": server}, "server", "rejoin", server)
 
@@ -114,6 +123,10 @@ def start_replication(server: InstanceKey, channel: str = "") -> Request:
     return _build_channel_request("StartReplication", "start", server, channel)
 
 
+def stop_replication(server: InstanceKey, channel: str = "") -> Request:
+    return _build_channel_request("StopReplication", "stop", server, channel)
+
+
 def restart_replication(server: InstanceKey, channel: str = "") -> Request:
     return _build_channel_request("RestartReplication", "restart", server, channel)
 
@@ -131,6 +144,10 @@ def reset_replication(server: InstanceKey, channel: str = "") -> Request:
 def relocate(replica: InstanceKey, source: InstanceKey) -> Request:
     fields = {"instance": replica, "source": source}
     return Request.of(_TOPOLOGY + "Relocate", fields, "server", "relocate", replica, "--below", source)
+
+
+def detach(server: InstanceKey, channel: str = "") -> Request:
+    return _build_channel_request("Detach", "detach", server, channel)
 
 
 def reattach(server: InstanceKey, channel: str = "") -> Request:
@@ -211,6 +228,10 @@ def remove_upstream(cluster: str, channel: str) -> Request:
     return request.that(gives_up="the import")
 
 
+def drain(server: InstanceKey) -> Request:
+    return Request.of("primacy.recovery.v1.PlannedWorkService/Drain", {"instance": server}, "drain", server)
+
+
 def undrain(server: InstanceKey) -> Request:
     return Request.of("primacy.recovery.v1.PlannedWorkService/Undrain", {"instance": server}, "undrain", server)
 
@@ -245,9 +266,18 @@ def _to_camel_case(field: str) -> str:
     return first_word + "".join(map(str.title, other_words))
 
 
+def _name_subject(scope: Scope) -> tuple[str, dict[str, object]]:
+    return ("server", {"instance": scope.instance}) if scope.instance else ("cluster", {"cluster": scope.cluster_id})
+
+
+def begin_downtime(scope: Scope, name: str) -> Request:
+    noun, fields = _name_subject(scope)
+    words = (noun, "downtime", "begin", name, "--for", "2h", *_REASON_OPTION)
+    return Request.of(_REGISTRY + "BeginDowntime", fields | {"duration": "7200s"}, *words)
+
+
 def end_downtime(scope: Scope, name: str) -> Request:
-    fields = {"instance": scope.instance} if scope.instance else {"cluster": scope.cluster_id}
-    noun = "server" if scope.instance else "cluster"
+    noun, fields = _name_subject(scope)
     return Request.of(_REGISTRY + "EndDowntime", fields, noun, "downtime", "end", name).that("ends the downtime")
 
 

@@ -166,6 +166,11 @@ class ChangePlan:
     reason: str = ""
     closes_writes: bool | None = None
     given_up: tuple[InstanceKey, ...] = ()
+    lost_protection: str = ""
+
+    @property
+    def is_goal_reached(self) -> bool:
+        return self.refusal is ChangeRefusal.NOTHING_TO_DO and not self.left_out
 
     @property
     def lanes(self) -> tuple[tuple[Step, ...], ...]:
@@ -197,3 +202,10 @@ class ChangeRefused(DomainError):
 
     def __str__(self) -> str:
         return self.reason
+
+
+@dataclass
+class NothingToChange(ChangeRefused):
+    """The goal of a change is reached already. For a client, that is a success."""
+
+    plan: ChangePlan

@@ -59,6 +59,17 @@ class PlanRefused(DomainError):
 
 
 @dataclass
+class GoalReached(DomainError):
+    """A requested recovery is not needed, as `state` says. For a client, that is a success."""
+
+    instance: str
+    state: str
+
+    def __str__(self) -> str:
+        return self.state
+
+
+@dataclass
 class RequestRefused(DomainError):
     """A request is refused. Only the caller gets the advice, because it is valid only at that moment."""
 

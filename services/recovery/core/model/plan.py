@@ -228,6 +228,7 @@ class Plan:
     refusal_reason: str = ""
     interim: InstanceKey | None = None
     warning: str = ""
+    lost_protection: str = ""
 
     @property
     def first_to_apply(self) -> InstanceKey | None:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import uuid
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.finding import GateState
-from services.recovery.core.model.plan import ExtraTransactions, Loss, PromotionCandidate
+from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan, PromotionCandidate
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.key import InstanceKey
@@ -86,10 +87,21 @@ class Acknowledgement:
 
 @dataclass(frozen=True, slots=True)
 class Precondition:
-    """The cluster's epoch and the planned new primary, as the caller of a request saw them. None is not checked."""
+    """What a request is bound to. None is not checked.
+
+    Attributes:
+        epoch: The cluster's epoch, as the caller saw it.
+        successor: The new primary of the plan that the caller saw.
+        confirm: Raises `PlanChanged` if a plan does or gives up more than the one that the caller has confirmed.
+        is_lossless: The confirmed plan gives up no data.
+        request_digest: Identifies the request among those with the same ID; "" for primacy's own requests.
+    """
 
     epoch: int | None = None
     successor: InstanceKey | None = None
+    confirm: Callable[[Plan | ChangePlan], None] | None = None
+    is_lossless: bool = False
+    request_digest: str = ""
 
 
 UNCONDITIONAL: Final = Precondition()
@@ -203,6 +215,7 @@ class Recovery:
     rewound: str = ""
     log_readers: tuple[str, ...] = ()
     is_routine: bool = False
+    request_digest: str = ""
 
     @property
     def counts_as_promotion(self) -> bool:

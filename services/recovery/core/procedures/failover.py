@@ -621,7 +621,8 @@ def _why_loss_refused(situation: Situation, successor: Instance, loss: Loss) -> 
         and loss.state is not LossState.PROVEN_NONE
         and not is_unacknowledged(loss)
     ):
-        return Refusal.LOSS, f"the failover cooldown forbids a possible data loss ({loss.proof})"
+        rule = "the failover cooldown" if situation.automatic else "the confirmed plan"
+        return Refusal.LOSS, f"{rule} forbids a possible data loss ({loss.proof})"
     if situation.policy.is_strict and (is_unacknowledged(loss) or has_every_copy(situation, successor, loss)):
         return None
     if situation.is_forced and is_absent(situation.primary) and has_every_copy(situation, successor, loss):

@@ -213,9 +213,14 @@ class ClusterNotAllowed(DomainError):
         return f"{self.caller} is an operator of the clusters {self.clusters} only, and {self.problem}"
 
 
+def is_limited_to_clusters(method: str) -> bool:
+    """Return whether an operator of some clusters may call a method for them."""
+    return method.startswith(_TOPOLOGY) or method == _CANCEL or method.rpartition("/")[2] in _NAMING_TARGETS
+
+
 def named_by(method: str, request: Any) -> tuple[str, ...]:
     """Return the clusters and servers that a request names, for `GetCluster`; none if it may change others."""
-    if not method.startswith(_TOPOLOGY) and method.rpartition("/")[2] not in _NAMING_TARGETS:
+    if not is_limited_to_clusters(method):
         return ()
     given = {field.name for field, _ in request.ListFields()}
     is_unbounded = method.endswith(("/Drain", "/Undrain")) and given.isdisjoint(("instance", "cluster"))

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import hashlib
+import json
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from typing import Any, Final
 
+from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
+from primacy.advice.v1.impact_pb2 import Impact
 
 from services.shared.mapping import time_from_proto
 from services.shared.runtime.errors import InvalidField, parse_all
@@ -98,3 +102,21 @@ def fields_from_request(request: Message, *required: str, **parsers: Parser) -> 
             if field.name in given or not (field.has_presence or field.name in SERVER_FIELDS)
         }
     )
+
+
+def confirmed_of(request: Any) -> Impact | None:
+    """Return the impact to which a request is bound, or None if it is not bound to a plan."""
+    return request.confirmed if request.HasField("confirmed") else None
+
+
+_FREE_IN_RETRY: Final = ("request_id", "owner", "reason", "confirmed")
+
+
+def digest_of(request: Message) -> str:
+    """Return a digest of what a request asks for, to which its `request_id` is bound.
+
+    A retry may come from another host, and expect the state that the first attempt has produced.
+    """
+    fields = MessageToDict(request, preserving_proto_field_name=True)
+    asked = {name: fields[name] for name in fields if name not in _FREE_IN_RETRY and not name.startswith("expected_")}
+    return hashlib.sha256(json.dumps([request.DESCRIPTOR.name, asked], sort_keys=True).encode()).hexdigest()[:32]

@@ -79,7 +79,14 @@ def _retry_info(error: errors.DomainError) -> tuple[Message, ...]:
     return (error_details_pb2.RetryInfo(retry_delay=delay),)
 
 
+def _new_plan(error: errors.DomainError) -> tuple[Message, ...]:
+    assert isinstance(error, errors.PlanChanged)
+    return (error.impact,) if error.impact.ByteSize() <= MAX_BYTES // 2 else ()
+
+
 COMMON_ERRORS: Final[ErrorTable] = {
+    errors.PlanChanged: ErrorRule(grpc.StatusCode.ABORTED, "PLAN_CHANGED", _new_plan),
+    errors.RequestIdReused: ErrorRule(grpc.StatusCode.ALREADY_EXISTS, "REQUEST_ID_REUSED"),
     errors.InvalidField: ErrorRule(grpc.StatusCode.INVALID_ARGUMENT, "INVALID_FIELD", _bad_request),
     errors.InstanceUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "INSTANCE_UNKNOWN"),
     errors.ClusterUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "CLUSTER_UNKNOWN"),

@@ -65,7 +65,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _V: "ListFindings WatchFindings ListChanges Explain Preflight",
     },
     "primacy.recovery.v1.RecoveryService": {
-        _V: "Plan GetRecovery ListRecoveries WatchRecovery ListBlockers ListAttempts GetPolicy GetEpoch",
+        _V: "Plan GetRecovery ListRecoveries WatchRecovery ListBlockers ListAttempts GetPolicy GetEpoch ListActions",
         _O: "StartRecovery StartFailover StartSwitchover StartRejoin CancelRecovery Acknowledge",
         _A: "StartRebuild",
     },

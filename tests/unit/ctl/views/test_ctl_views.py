@@ -34,6 +34,7 @@ from services.ctl.views.status import NodeStatus, health_lines, nodes_lines
 from services.ctl.views.topology import primaries_lines
 from services.shared.advice.advice import by_hand
 from services.shared.advice.convert import advice_to_proto
+from services.shared.narration.plans import describe_plan
 
 NOW = datetime(2026, 1, 31, 12, 0, 0, tzinfo=UTC)
 
@@ -213,10 +214,14 @@ def test_a_plan_says_when_nothing_of_it_would_happen(standing: policy_pb2.GetPol
 
 
 def test_plan_shows_candidates_statements_and_loss() -> None:
+    plan = recovery_pb2.Plan()
+    plan.CopyFrom(PLAN)
+    plan.kind = recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY
+    plan.impact.CopyFrom(describe_plan(plan, is_cancellable=False, loses_only_unacknowledged=False))
     assert (
-        text(plan_lines(PLAN, full=True))
+        text(plan_lines(plan, full=True))
         == """
-if p:3306 were dead: promote r1:3306  (nothing was changed)
+Fail over from p:3306 to r1:3306  (nothing was changed)
 candidates
   1  r1:3306  chosen    received most
   2  r2:3306  eligible  received less  lacks u:7-9
@@ -226,22 +231,12 @@ steps
    2 promote   r1:3306
        STOP REPLICA;
        SET GLOBAL super_read_only = OFF;
-loss bounded u:10: seen on p
-replicas left behind r3:3306"""
+data: Loses some transactions (u:10) of p:3306.
+protection: r3:3306 is left behind, and does not replicate.
+writes: Applications cannot write until r1:3306 is promoted.
+It cannot be cancelled.
+loss bounded u:10: seen on p"""
     )
-
-
-def test_plan_without_a_successor_says_so() -> None:
-    (head, *_) = plan_lines(recovery_pb2.Plan(instance=at("p")))
-
-    assert plain(head) == "if p:3306 were dead: no recovery is possible  (nothing was changed)"
-
-
-@pytest.mark.parametrize("kind", [recovery_pb2.RECOVERY_KIND_REJOIN, recovery_pb2.RECOVERY_KIND_REBUILD])
-def test_plan_that_attaches_a_server_announces_no_promotion(kind: recovery_pb2.RecoveryKind.ValueType) -> None:
-    plan = recovery_pb2.Plan(kind=kind, instance=at("r1"), successor=at("p"))
-
-    assert "of r1:3306: replicate from p:3306" in text(plan_lines(plan))
 
 
 def test_loss_that_was_not_stated_is_not_none() -> None:

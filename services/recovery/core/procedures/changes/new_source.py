@@ -352,7 +352,7 @@ def plan_detach(context: ChangeContext) -> ChangePlan:
     replica = context.instance
     channel = context.get_channel(replica)
     if channel.source.host.startswith(DETACHED):
-        raise Refused(ChangeRefusal.DETACHED, f"{replica.key} is already detached")
+        raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} is already detached")
     check_relay_log(context.snapshot, replica, channel)
     detached_source = InstanceKey(DETACHED + channel.endpoint.host, channel.endpoint.port)
     change = _rename_source(replica, channel, detached_source)
@@ -364,7 +364,8 @@ def plan_reattach(context: ChangeContext) -> ChangePlan:
     replica = context.instance
     channel = context.get_channel(replica)
     if not channel.source.host.startswith(DETACHED):
-        raise Refused(ChangeRefusal.NOT_DETACHED, f"{replica.key} is not detached: its source is {channel.source}")
+        refusal = ChangeRefusal.NOTHING_TO_DO if channel.replicating else ChangeRefusal.NOT_DETACHED
+        raise Refused(refusal, f"{replica.key} is not detached: its source is {channel.source}")
     source = InstanceKey(channel.source.host.removeprefix(DETACHED), channel.source.port)
     check_server_id(context.snapshot, replica, source)
     change = _rename_source(replica, channel, source)

@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Final
 
 from services.recovery.core.model.change import ChangeKind, ChangePlan, Refused
+from services.recovery.core.model.operations import ChangeSource
 from services.recovery.core.model.step import STOP_PENDING, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.changes import (
     configure,
@@ -27,6 +28,7 @@ from services.recovery.core.procedures.changes import (
 )
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
+from services.recovery.core.procedures.safety.acknowledgers import describe_lost_acknowledgers
 from services.shared.topology.key import InstanceKey
 
 _MAX_ATTEMPTS: Final = 2
@@ -66,9 +68,20 @@ _PLANNERS: Final[Mapping[ChangeKind, Callable[[ChangeContext], ChangePlan]]] = {
 def plan_change(context: ChangeContext) -> ChangePlan:
     """Return the plan for a request. A forbidden change gives a refused plan, not an exception."""
     try:
-        return _PLANNERS[context.request.kind](context)
+        plan = _PLANNERS[context.request.kind](context)
     except Refused as refused:
         return context.refuse(refused.refusal, refused.reason)
+    return replace(plan, lost_protection=describe_lost_acknowledgers(context.cluster, _find_leaving(context, plan)))
+
+
+def _find_leaving(context: ChangeContext, plan: ChangePlan) -> set[InstanceKey]:
+    """Return the servers that do not receive from the primary after a change."""
+    if plan.kind in (ChangeKind.STOP_REPLICATION, ChangeKind.DETACH, ChangeKind.RESET_REPLICA):
+        return {plan.instance}
+    if plan.kind is ChangeKind.SET_SEMI_SYNC:
+        return {plan.instance} if context.request.replica_side is False else set()
+    moves = (step for step in plan.steps if step.source and step.get_operations(ChangeSource))
+    return {step.instance for step in moves if step.instance and step.source != context.primary}
 
 
 def change_topology(run: Run) -> Procedure[None]:

@@ -68,6 +68,8 @@ def plan(situation: Situation, *, until_writable: bool = False, hangs: bool = Fa
     if run.rescue is not None:
         proof = f"none if the agent of {situation.failed} can read its binary log, which this plan assumes"
         decision = replace(decision, loss=Loss(LossState.UNKNOWN, proof=proof))
+    if situation.kind is RecoveryKind.REBUILD and recovery.loss is not None:  # What its export would find.
+        decision = replace(decision, loss=recovery.loss)
     return replace(decision, steps=steps)
 
 

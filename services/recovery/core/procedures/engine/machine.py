@@ -102,6 +102,17 @@ _CANCELLABLE: Final = (
     change_topology,
 )
 
+
+def is_cancellable(kind: RecoveryKind) -> bool:
+    return PROCEDURES[kind] in _CANCELLABLE
+
+
+def may_cancel(recovery: Recovery) -> bool:
+    """Return whether a recovery can still be rolled back, as far as its record shows."""
+    is_running = recovery.state is RecoveryState.RUNNING and not recovery.error
+    return is_cancellable(recovery.kind) and is_running and not recovery.may_have_reassigned
+
+
 _MAX_READING_AGE: Final = timedelta(milliseconds=100)
 """The guards use no reading that is older than this. In an undisturbed failover, the freeze has read the replicas more
 recently."""
@@ -295,14 +306,7 @@ class RecoveryMachine:
 
     @property
     def _is_reversible(self) -> bool:
-        recovery = self.recovery
-        if (
-            PROCEDURES[recovery.kind] not in _CANCELLABLE
-            or recovery.state is not RecoveryState.RUNNING
-            or recovery.error
-        ):
-            return False
-        return not (recovery.may_have_reassigned or any(command.promotes for command in self._running.values()))
+        return may_cancel(self.recovery) and not any(command.promotes for command in self._running.values())
 
     # The guards.
 

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Final
 
+from primacy.advice.v1.impact_pb2 import Impact
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.model import advised
@@ -39,6 +40,7 @@ from services.recovery.core.procedures.planned_work.moves import (
     Waiting,
 )
 from services.recovery.core.procedures.planned_work.upgrades import list_login_warnings, require_logins
+from services.recovery.core.procedures.safety.acknowledgers import describe_lost_acknowledgers
 from services.recovery.core.procedures.safety.degradation import find_replicas_in_service
 from services.recovery.core.procedures.safety.durability import (
     STOCK_TIMEOUT,
@@ -52,9 +54,12 @@ from services.recovery.core.procedures.safety.startup_options import build_requi
 from services.recovery.core.procedures.switchover import plan_switchover
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
+from services.shared.narration import work
+from services.shared.narration.impact import get_confirmed_successor, require_confirmed
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, Mode, value_text
+from services.shared.runtime.errors import PlanChanged
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -78,6 +83,7 @@ class DrainOptions:
     Attributes:
         successor: The new primary, or None for the best replica.
         force: Replace the primary even if a router or a replica would not follow.
+        confirmed: The impact of the plan to which the request is bound.
     """
 
     owner: str
@@ -85,6 +91,7 @@ class DrainOptions:
     downtime: timedelta = DEFAULT_DOWNTIME
     successor: InstanceKey | None = None
     force: bool = False
+    confirmed: Impact | None = None
 
 
 # Out of service.
@@ -94,7 +101,10 @@ def drain_servers(context: JobContext, endpoints: Sequence[InstanceKey], options
     """Return the next move that takes servers of one cluster out of service."""
     servers, end_time = [context.server(endpoint) for endpoint in endpoints], context.now + options.downtime
     if new_servers := [server for server in servers if context.drain_of(server.key) is None]:
-        plan_drain(context, [server.key for server in new_servers], options.successor)
+        new_keys = [server.key for server in new_servers]
+        plan_drain(context, new_keys, options.successor)
+        if options.confirmed is not None:
+            require_confirmed(describe_drain(context, new_keys, options), options.confirmed)
         entries = (_build_drain_entry(context, server, endpoints, options) for server in new_servers)
         effects = tuple(
             text
@@ -103,7 +113,7 @@ def drain_servers(context: JobContext, endpoints: Sequence[InstanceKey], options
         )
         return Store(
             context.work.with_drained(*entries),
-            (*effects, *_warn_of_single_copy(context, [server.key for server in new_servers])),
+            (*effects, *_warn_of_single_copy(context, new_keys)),
         )
 
     drains = [entry for server in servers if (entry := context.drain_of(server.key))]
@@ -148,6 +158,16 @@ def plan_drain(context: JobContext, keys: Collection[InstanceKey], successor: In
         effects += (f"{replica.key} gets another source" for replica in _list_dependent_replicas(context, server, keys))
         effects += (f"{server.key} is out of service", *_warn_of_data_at_risk(context, server))
     return [*effects, *_warn_of_single_copy(context, keys)]
+
+
+def describe_drain(context: JobContext, keys: Collection[InstanceKey], options: DrainOptions) -> Impact:
+    """Return the impact of a drain that `plan_drain` has accepted."""
+    primary, successor = context.primary.key, None
+    if primary in keys:
+        successor = _choose_successor(context, {*context.cluster.drained, *keys}, options.successor, options.confirmed)
+    leaving = {successor if successor and key == primary else key for key in keys}
+    lost_protection = describe_lost_acknowledgers(context.cluster, leaving)
+    return work.describe_drain(keys, context.record.cluster_id, primary, successor, lost_protection)
 
 
 def _warn_of_single_copy(context: JobContext, keys: Collection[InstanceKey]) -> tuple[str, ...]:
@@ -205,8 +225,11 @@ def _switch_primary_over(context: JobContext, entry: DrainedServer, options: Dra
     try:
         if attempt is not None and not attempt.state.succeeded:
             raise WorkRefused(f"{entry.endpoint} stays the primary, because the switchover failed: {attempt.error}")
-        successor = _choose_successor(context, context.cluster.drained, options.successor)
-    except WorkRefused as refusal:
+        successor = _choose_successor(context, context.cluster.drained, options.successor, options.confirmed)
+        # A failover may have promoted this server since its drain began.
+        impact = work.describe_drain([entry.endpoint], context.record.cluster_id, context.primary.key, successor, "")
+        require_confirmed(impact, options.confirmed)
+    except (WorkRefused, PlanChanged) as refusal:
         return Store(context.work.without_drained(entry.endpoint), refusal=str(refusal))
     # After a successful switchover, a failover may have made this server the primary again.
     if attempt is not None or not entry.recovery_id:
@@ -215,15 +238,24 @@ def _switch_primary_over(context: JobContext, entry: DrainedServer, options: Dra
 
 
 def _choose_successor(
-    context: JobContext, leaving: Collection[InstanceKey], requested_successor: InstanceKey | None
+    context: JobContext,
+    leaving: Collection[InstanceKey],
+    requested_successor: InstanceKey | None,
+    confirmed: Impact | None = None,
 ) -> InstanceKey:
-    """Return the best replica that can replace the primary, and can keep the durability without `leaving`."""
+    """Return the best replica that can replace the primary, and can keep the durability without `leaving`.
+
+    The successor of a confirmed plan comes first, because under load the best one differs from plan to plan.
+    """
     cluster = context.cluster.with_drained(leaving)
     situation = replace(context.situation, kind=RecoveryKind.SWITCHOVER, cluster=cluster)
     situation = situation.with_options(choose_successor=True)
     staying_keys = [replica.key for replica in situation.replicas if replica.key not in leaving]
     reasons = [] if staying_keys else ["no replica would stay in service"]
-    for successor in [context.server(requested_successor).key] if requested_successor else [None, *staying_keys]:
+    shown = [key for key in staying_keys if str(key) == get_confirmed_successor(confirmed, str(context.primary.key))]
+    for successor in (
+        [context.server(requested_successor).key] if requested_successor else [*shown, None, *staying_keys]
+    ):
         plan = plan_switchover(replace(situation, target=successor))
         if plan.refusal is not None or plan.successor is None:
             reasons.append(plan.refusal_reason)

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
+from primacy.advice.v1.impact_pb2 import Impact
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.model.cluster.situation import describe_unreachable, instance_of
@@ -27,7 +28,9 @@ from services.recovery.core.procedures.planned_work.drains import (
     wait_for_acknowledgers,
 )
 from services.recovery.core.procedures.planned_work.moves import JobContext, Move, Store, Waiting
+from services.recovery.core.procedures.safety.acknowledgers import describe_lost_acknowledgers
 from services.recovery.core.procedures.safety.startup_options import get_writable_option_file, is_ended_by_restart
+from services.shared.narration import work
 from services.shared.registry.items import moment
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -172,6 +175,18 @@ def begin_roll(context: JobContext, options: RollOptions) -> Store:
     effects.append(f"order: {_join_keys(keys)}" + (", after a switchover" if context.primary.key in keys else ""))
     roll = Roll(options.task, options.client_id, options.drain.owner, options.drain.reason, context.now, keys)
     return Store(replace(context.work, roll=roll), (*effects, *_warn_of_blocked_failover(context)))
+
+
+def describe_roll(context: JobContext, roll: Roll | None, options: RollOptions) -> Impact:
+    """Return the impact of the drains that a roll has left."""
+    cluster, primary, successor = context.cluster, context.primary.key, options.drain.successor
+    successor = successor and context.server(successor).key
+    drains = (
+        work.describe_drain([key], cluster.cluster_id, primary, successor, describe_lost_acknowledgers(cluster, [key]))
+        for key in (roll.remaining if roll is not None else ())
+        if key != primary or not options.pause_before_primary
+    )
+    return work.describe_roll(context.record.alias, drains)
 
 
 def _has_option_files(context: JobContext) -> bool:

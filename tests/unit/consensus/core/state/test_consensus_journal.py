@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from services.consensus.core.errors import AntiFlapping, RecoveryClosed, RecoveryOpen, RequestIdReused, StepEnded
+from services.consensus.core.errors import AntiFlapping, RecoveryClosed, RecoveryOpen, StepEnded
 from services.consensus.core.state.commands import (
     AdoptRecovery,
     CloseRecovery,
@@ -17,7 +17,7 @@ from services.consensus.core.state.commands import (
 from services.consensus.core.state.journal import MAX_CLOSED, Journal
 from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.core.state.rows import RECOVERIES, STEPS
-from services.shared.runtime.errors import DomainError, RecoveryUnknown, StaleFencingToken
+from services.shared.runtime.errors import DomainError, RecoveryUnknown, RequestIdReused, StaleFencingToken
 
 TOKEN = 5
 HOUR_MS = 3_600_000

@@ -9,7 +9,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec import msgpack
 
-from services.consensus.core.errors import AntiFlapping, RequestIdReused
+from services.consensus.core.errors import AntiFlapping
 from services.consensus.core.raft.model import Entry, EntryKind
 from services.consensus.core.state.commands import (
     AdoptRecovery,
@@ -32,7 +32,7 @@ from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.recovery_record import RecoveryRecord
-from services.shared.runtime.errors import StaleFencingToken
+from services.shared.runtime.errors import RequestIdReused, StaleFencingToken
 from tests.support.machine_script import GRANT, Script, origin
 from tests.support.registry_commands import set_cluster_name
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from services.consensus.core.errors import ItemUnknown, RequestIdReused
+from services.consensus.core.errors import ItemUnknown
 from services.consensus.core.state.commands import Command
 from services.consensus.core.state.registry import Item
 from services.consensus.core.state.requests import MAX_FORGOTTEN, MAX_REQUESTS, TTL_MS, RequestRecord, RequestTable
 from services.consensus.core.state.rows import ITEMS, REQUESTS
+from services.shared.runtime.errors import RequestIdReused
 from tests.support.machine_script import Script, origin
 from tests.support.registry_commands import delete_setting, set_setting
 

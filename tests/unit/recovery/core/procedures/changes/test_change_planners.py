@@ -206,8 +206,9 @@ ACKERS = SemiSync(source_enabled=True, wait_for_replica_count=1)
 REFUSED = [
     pytest.param(planned(K.START_REPLICATION, running()), R.NOTHING_TO_DO, id="it runs"),
     pytest.param(planned(K.START_REPLICATION, stopped(source=key("//p"))), R.DETACHED, id="start detached"),
-    pytest.param(planned(K.DETACH, stopped(source=key("//p"))), R.DETACHED, id="detached already"),
-    pytest.param(planned(K.REATTACH, running()), R.NOT_DETACHED, id="not detached"),
+    pytest.param(planned(K.DETACH, stopped(source=key("//p"))), R.NOTHING_TO_DO, id="detached already"),
+    pytest.param(planned(K.REATTACH, running()), R.NOTHING_TO_DO, id="attached already"),
+    pytest.param(planned(K.REATTACH, stopped()), R.NOT_DETACHED, id="not detached"),
     pytest.param(planned(K.DETACH, running(heartbeat_period=None)), R.SETTING_LOST, id="heartbeat not read"),
     pytest.param(
         planned(K.STOP_REPLICATION, running(sql_delay=timedelta(hours=1)), nicely=True), R.DELAYED, id="delayed"

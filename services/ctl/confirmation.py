@@ -1,0 +1,45 @@
+"""Shows the plan of a request at a terminal, asks if it gives up data, and binds the request to that plan."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from primacy.advice.v1.impact_pb2 import Impact
+
+from services.ctl.client import Call
+from services.ctl.failure import CtlError, Exit
+from services.ctl.prompt import can_ask, confirm
+from services.ctl.session import CommandSession
+from services.ctl.views.impact import impact_lines
+from services.shared.narration.impact import gives_up_data
+
+
+async def dry_run(session: CommandSession[Any], call: Call[Any]) -> Any:
+    """Return the response to a call with `validate_only`."""
+    request = call.request
+    request.validate_only = True
+    try:
+        return await session.suite.leader(call)
+    finally:
+        request.validate_only = False
+
+
+async def confirm_plan(
+    session: CommandSession[Any], call: Call[Any], impact_of: Callable[[Any], Impact], *, skip: bool
+) -> None:
+    """At a terminal, bind a call to its plan, which `impact_of` finds in a response; a script is never asked."""
+    if not skip and can_ask(session.output):
+        impact = impact_of(await dry_run(session, call))
+        if impact.gives_up:
+            session.show_progress(*impact_lines(impact))
+        # A node of an earlier release describes no plan, which does not mean that nothing is given up.
+        bind(call.request, impact, asks=gives_up_data(impact) or not impact.headline)
+
+
+def bind(request: Any, impact: Impact, *, asks: bool) -> None:
+    """Bind a request to a plan that was shown; raise `CtlError` if it `asks`, and the user declines."""
+    if asks and not confirm("Continue?"):
+        raise CtlError("nothing was changed", Exit.REFUSED)
+    request.confirmed.CopyFrom(impact)
+    request.confirmed.SetInParent()
