@@ -97,6 +97,10 @@ async def status(
         bool,
         typer.Option("--all", help="As --full, with weaknesses that are no problems, and findings that others cause."),
     ] = False,
+    waits: Annotated[
+        bool, typer.Option("--wait", help="Wait until CLUSTER is known and the verdict is healthy, or --wait-timeout.")
+    ] = False,
+    wait_timeout: WaitTimeoutOption = "5m",
 ) -> Exit:
     """Show whether clusters and nodes are healthy.
 
@@ -108,14 +112,8 @@ async def status(
     services. `primacy explain` shows the evidence for findings.
     """
     full = full or everything
-    suite, failure = session.suite, Exit.WRONG
-    try:
-        response = await get_health(suite, cluster)
-    except CtlError as error:
-        if error.exit_code is not Exit.UNAVAILABLE:
-            raise
-        response = pb.GetHealthResponse(fleet=pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN, summary=str(error)))
-        failure = Exit.UNAVAILABLE
+    suite, wait_s = session.suite, parse_seconds(wait_timeout)
+    response, failure = await (_await_health(session, cluster, wait_s) if waits else _read_health(suite, cluster))
     verdict, summary = verdict_of(response, of_cluster=bool(cluster))
     value: Status = {
         "verdict": f"VERDICT_{enum_code(pb.Verdict, verdict)}",
@@ -132,6 +130,40 @@ async def status(
         lines += [*problems, *section("nodes", [*nodes_lines(nodes), *unlisted_nodes_lines(nodes)])]
     session.show(lambda: lines, value)
     return Exit.OK if verdict == pb.VERDICT_HEALTHY else failure
+
+
+async def _read_health(suite: Suite, cluster: str) -> tuple[pb.GetHealthResponse, Exit]:
+    """Return the health, which is unknown if no node responds, and the exit code unless it is healthy."""
+    try:
+        return await get_health(suite, cluster), Exit.WRONG
+    except CtlError as error:
+        if error.exit_code is not Exit.UNAVAILABLE:
+            raise
+        unknown = pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN, summary=str(error))
+        return pb.GetHealthResponse(fleet=unknown), Exit.UNAVAILABLE
+
+
+async def _await_health(
+    session: CommandSession[Status], cluster: str, wait_s: float
+) -> tuple[pb.GetHealthResponse, Exit]:
+    """Return the first healthy result of `_read_health`, or the one after `wait_s`."""
+    deadline_s, reported = monotonic_s() + wait_s, ""
+    while monotonic_s() < deadline_s:
+        try:
+            response, failure = await _read_health(session.suite, cluster)
+        except CtlError as error:
+            if error.exit_code is not Exit.NOT_FOUND:
+                raise
+            summary = str(error)
+        else:
+            verdict, summary = verdict_of(response, of_cluster=bool(cluster))
+            if verdict == pb.VERDICT_HEALTHY:
+                return response, failure
+        if summary != reported:
+            session.show_progress(line(f"waiting: {summary}"))
+            reported = summary
+        await asyncio.sleep(_POLL_S)
+    return await _read_health(session.suite, cluster)
 
 
 async def _add_problems(value: Status, suite: Suite, cluster: str, *, everything: bool) -> list[Line]:

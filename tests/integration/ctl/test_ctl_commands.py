@@ -492,6 +492,32 @@ async def test_status_exits_with_0_only_for_a_healthy_verdict(answer: Any, word:
     assert (done.out.partition(":")[0], done.code) == (word, code)
 
 
+async def test_status_waits_through_each_obstacle_until_the_verdict_is_healthy() -> None:
+    async with one_node(GetHealth=NoLeader()) as node:
+        waiting = asyncio.create_task(ask(node, "status", "shop", "--wait", "-o", "json"))
+        for answer in (ClusterUnknown("shop"), health(health_pb2.VERDICT_WARNING), health(health_pb2.VERDICT_HEALTHY)):
+            await eventually(lambda: node.asked, within=20)
+            assert not waiting.done()
+            node.answers["GetHealth"] = answer
+            node.asked.clear()
+        done = await waiting
+    assert (json.loads(done.out)["verdict"], done.code) == ("VERDICT_HEALTHY", 0)
+
+
+@pytest.mark.parametrize(
+    ("answer", "code"),
+    [
+        (health_pb2.GetHealthResponse(fleet={"verdict": health_pb2.VERDICT_WARNING, "summary": "db2 is down"}), 5),
+        (NoLeader(), 4),
+        (ClusterUnknown("shop"), 3),
+    ],
+)
+async def test_status_that_waits_in_vain_has_the_exit_code_of_its_last_result(answer: Any, code: int) -> None:
+    async with one_node(GetHealth=answer) as node:
+        done = await ask(node, "status", "shop", "--wait", "--wait-timeout=2s")
+    assert (done.out.count("waiting: "), done.code) == (1, code)
+
+
 async def test_status_has_the_clusters_of_all_pages_and_the_group_once() -> None:
     first = health(health_pb2.VERDICT_WARNING, clusters=[{"name": "a"}], next_page_token="2")
     async with one_node(GetHealth=first, GetHealth2=health(first.fleet.verdict, clusters=[{"name": "b"}])) as node:
