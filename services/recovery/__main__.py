@@ -207,6 +207,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
         trust=lambda: trust.state,
         keep_claims=lambda node, keys, notice: GroupClaims(node, reach(node.state, keys).connection, notice).run(),
         admission=admission if settings.managed_accounts else None,
+        observations_file=settings.data_dir / "observations.pb",
     )
     async with assemble(settings, ports) as recovery:
         api, node_state = recovery.api, recovery.app.node.state

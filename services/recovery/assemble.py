@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import grpc
@@ -22,6 +23,7 @@ from primacy.recovery.v1 import (
     notification_pb2_grpc,
     planned_work_pb2_grpc,
     recovery_pb2_grpc,
+    report_pb2_grpc,
     topology_pb2_grpc,
 )
 
@@ -43,6 +45,7 @@ from services.recovery.api.recovery_server import (
     carrying,
     topology_servicer,
 )
+from services.recovery.api.report_server import REPORT_SERVICE_NAME, ReportServicer, keep_saved, load_recorder
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.discovery import DiscoveryClient
 from services.recovery.clients.feeds import Feeds
@@ -122,6 +125,7 @@ _SERVICES: Final = (
     PLANNED_WORK_SERVICE_NAME,
     NOTIFICATION_SERVICE_NAME,
     HEALTH_SERVICE_NAME,
+    REPORT_SERVICE_NAME,
 )
 
 
@@ -143,6 +147,7 @@ class RecoveryPorts:
         keep_claims: Claims servers for this group until cancelled, and calls its last argument when another group has
             appeared or gone. None: there are no other groups.
         admission: Returns what admits new hosts, given a function for the endpoints of all nodes; None = nothing does.
+        observations_file: Where the states of clusters are recorded for reports; None = only in memory.
     """
 
     open_channel: OpenChannel
@@ -163,6 +168,7 @@ class RecoveryPorts:
     trust: Callable[[], TrustState | None] = lambda: None
     keep_claims: Callable[[RecoveryNode, KeyPins, Callable[[], None]], Awaitable[None]] | None = None
     admission: Callable[[RecoveryNode, KeyPins, Callable[[], Sequence[str]]], Admission] | None = None
+    observations_file: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -313,7 +319,8 @@ class _Parts:
             ports.check_host,
         )
         self.hook_checks = RebuildHookChecks(self.node)
-        self.health = HealthMonitor(self.app, self.group.view, hook_failures=self.hook_checks.failures)
+        recorder = load_recorder(ports.observations_file) if ports.observations_file else None
+        self.health = HealthMonitor(self.app, self.group.view, utc_now, self.hook_checks.failures, recorder)
         add_health_gauges(meter, state, lambda: self.health.fleet, self.health.clusters.values)
         make_gauges(meter, lambda: self.stores.right, lambda: state.open_count, lambda: len(self.app.known_blocked))
 
@@ -382,6 +389,9 @@ class _Parts:
         server.add_generic_rpc_handlers([cluster_list_handler(self.health, self.monitoring.list_clusters)])
         node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(reports, server)
         notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server)
+        periods = ReportServicer(self.state, self.health, self.group.peer_channels)
+        report_pb2_grpc.add_ReportServiceServicer_to_server(periods, server)
+        node_report_pb2_grpc.add_ObservationServiceServicer_to_server(periods, server)
 
     async def run(self) -> None:
         ports, node, app, notifier = self.ports, self.node, self.app, self.notifier
@@ -406,6 +416,7 @@ class _Parts:
                 apart(self.hook_checks.run),
                 *([apart(partial(ports.keep_claims, node, self.keys, self._take_note))] if ports.keep_claims else ()),
                 *([apart(self.admission.run)] if self.admission else ()),
+                *([keep_saved(self.health.recorder, ports.observations_file)] if ports.observations_file else ()),
                 report_health(ports.set_serving, self.feeds, self.changed),
                 self.feeds.run(),
             ):

@@ -161,6 +161,13 @@ class GroupWatch:
             if self._reports.get(member.name) is not None
         ]
 
+    def peer_channels(self) -> dict[str, grpc.aio.Channel | None]:
+        """Return a channel to recovery on each other node, by name; None if it did not respond to the last poll."""
+        return {
+            member.name: self._channel(member.recovery_endpoint) if self._reports.get(member.name) else None
+            for member in self._members
+        }
+
     def report(self) -> node_report_pb2.NodeReport:
         node, status, blindness = self._node, self._status or consensus_pb2.GetStatusResponse(), self._blindness()
         # By consensus: the copy in this process lapses for a moment whenever the event loop is busy.

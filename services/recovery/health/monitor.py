@@ -28,12 +28,14 @@ from services.recovery.health.budget import Budget
 from services.recovery.health.dry_runs import DryRuns
 from services.recovery.health.evidence import Evidence
 from services.recovery.health.group import GroupView, restrict_advice_without_quorum
+from services.recovery.health.observations import Recorder, Vantage, classify_cluster
 from services.recovery.health.routers import list_routers
 from services.recovery.health.verdict import build_fleet_health, list_causes
 from services.shared.advice.advice import Advice, WaitUntil
 from services.shared.mapping import duration_to_proto, time_to_proto
-from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now
+from services.shared.runtime.clock import monotonic_s, to_wall_us, until_tick_s, utc_now
 from services.shared.runtime.watching import WatchEnded, Watchers
+from services.shared.topology.snapshot import TopologySnapshot
 
 _TICK_S: Final = 0.5
 _LATE_S: Final = 0.05
@@ -81,6 +83,7 @@ class HealthMonitor:
         view: Callable[[], GroupView],
         now: Callable[[], datetime] = utc_now,
         hook_failures: Mapping[str, str] = MappingProxyType({}),
+        recorder: Recorder | None = None,
     ) -> None:
         """Create the monitor. `hook_failures` is `RebuildHookChecks.failures`."""
         self._app = app
@@ -89,6 +92,7 @@ class HealthMonitor:
         self.fleet = pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN)
         self.clusters: dict[str, pb.ClusterHealth] = {}
         self._watchers = Watchers[pb.WatchHealthResponse](_MAX_UNREAD)
+        self.recorder = recorder or Recorder()
         self._is_late = False
         self._refreshing = asyncio.Lock()
         self._assessed: dict[str, _Assessed] = {}
@@ -220,6 +224,7 @@ class HealthMonitor:
         self.clusters.update((health.cluster_id, health) for health in changed)
         for cluster_id in due:
             self._set_deadline(cluster_id, evidence[cluster_id], unchanged.get(cluster_id))
+        self._record((*due, *removed), topology)
         self.fleet = build_fleet_health(conditions, self.clusters.values())
         self.fleet.node = self._app.node.name
         if state.staleness is not None:
@@ -228,6 +233,17 @@ class HealthMonitor:
             self._watchers.publish(
                 pb.WatchHealthResponse(fleet=self.fleet, changed=changed, removed_cluster_ids=removed)
             )
+
+    def _record(self, changed_ids: Sequence[str], topology: TopologySnapshot) -> None:
+        shared, vantage = self._evidence.shared, Vantage.LEADER if self._state.leadership.local else Vantage.FOLLOWER
+        is_blind = shared.blindness is not None or shared.restore_quorum is not None or not shared.is_ready
+        self.recorder.record(
+            to_wall_us(self._now()) // 1000,
+            Vantage.BLIND if is_blind else vantage,
+            self.clusters,
+            changed_ids,
+            lambda cluster_id: classify_cluster(self.clusters[cluster_id], topology.members(cluster_id)),
+        )
 
     def _must_wait(self) -> bool:
         """Return whether dry runs must pause, for a failover, a first publication, or an overloaded processor."""

@@ -104,8 +104,13 @@ def is_explained_by(cause: Condition, group: Iterable[Condition]) -> bool:
 
 def is_accepted_without_failover(condition: Condition) -> bool:
     """Return whether a condition raises no alarm although a failed primary would not be replaced."""
-    is_accepted = condition.type == Condition.TYPE_FAILOVER_READY and bool(condition.accepted)
-    return is_accepted and any(cause.reason in _WITHOUT_FAILOVER for cause in list_causes([condition]))
+    return bool(condition.accepted) and is_without_failover(condition)
+
+
+def is_without_failover(condition: Condition) -> bool:
+    """Return whether a condition states that a failed primary would not be replaced."""
+    causes = list_causes([condition]) if condition.type == Condition.TYPE_FAILOVER_READY else ()
+    return any(cause.reason in _WITHOUT_FAILOVER for cause in causes)
 
 
 def get_type_name(condition: Condition) -> str:

@@ -18,6 +18,11 @@ from msgspec import Struct
 from services.shared.topology.key import InstanceKey, key_of
 from services.shared.topology.server import FLUSHING_AT_COMMIT
 
+MAX_CLOSED: Final = 1_000
+"""Maximum number of closed records in the journal; registering a recovery deletes the oldest.
+
+Routine records are counted separately, so that regular purges of binary logs do not displace failovers.
+"""
 MAX_POSITION: Final = 16_000
 """The maximum length, in characters, of a position that consensus stores in a cluster record."""
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)

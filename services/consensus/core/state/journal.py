@@ -52,6 +52,7 @@ from services.consensus.core.state.rows import (
     delete,
     put,
 )
+from services.shared.group.record import MAX_CLOSED
 from services.shared.runtime.errors import (
     DomainError,
     InvalidField,
@@ -60,11 +61,6 @@ from services.shared.runtime.errors import (
     StaleFencingToken,
 )
 
-MAX_CLOSED: Final = 1_000
-"""Maximum number of closed records; registering a recovery deletes the oldest.
-
-Routine records are counted separately, so that regular purges of binary logs do not displace failovers.
-"""
 MAX_STOPS: Final = 16
 """Maximum number of stops per record."""
 

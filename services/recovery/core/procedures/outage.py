@@ -15,7 +15,7 @@ from typing import Final
 
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.operations import Degrade, WaitForClients
-from services.recovery.core.model.recovery import AUTOMATIC
+from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.model.steps.configure import is_enlistment
 from services.recovery.core.procedures.logins import has_moved
@@ -113,30 +113,36 @@ def record_outage(run: Run, commit_delay: timedelta | None) -> None:
         return
     if commit_delay is None or run.recovery.routing_error or (commit_time := _find_first_commit_time(run)) is None:
         run.update(outage_open=True)
-    elif (start_time := _find_outage_start(run)) is not None:
+    elif (start_time := _find_certain_start(run)) is not None:
         route_time = min(run.route_time or commit_time, run.now)  # It may be by the clock of another node.
         run.update(outage=max(commit_time + commit_delay, route_time) - start_time)
 
 
 def record_outage_of_rollback(run: Run) -> None:
     """Record the outage of a switchover that has just been rolled back, if applications have noticed it."""
-    if not run.cluster.is_closed and (start_time := _find_outage_start(run)) is not None:
+    if not run.cluster.is_closed and (start_time := _find_certain_start(run)) is not None:
         run.update(outage=run.now - start_time)
 
 
-def _find_outage_start(run: Run) -> datetime | None:
+def _find_certain_start(run: Run) -> datetime | None:
+    """Return the start of the outage, or None if it has no clear one.
+
+    If the old primary of a switchover could still commit after a change of leader, some applications have written
+    meanwhile while others waited.
+    """
+    recovery, start_time = run.recovery, find_outage_start(run.recovery)
+    served_time = run.served_times.get(recovery.failed) if recovery.kind is RecoveryKind.SWITCHOVER else None
+    return None if start_time and served_time and served_time - start_time > _MAX_UNCERTAINTY else start_time
+
+
+def find_outage_start(recovery: Recovery) -> datetime | None:
     """Return when the old primary last served applications. Return None if unknown, as after a promotion by hand."""
-    recovery = run.recovery
     if recovery.kind is RecoveryKind.SWITCHOVER:
         blocks = (step for step in recovery.steps if step.kind is StepKind.BLOCK)
         noticed_blocks = (
             step for step in blocks if step.get_operations(WaitForClients) or step.state is not StepState.SKIPPED
         )
-        start_time = next((step.start_time for step in noticed_blocks), None)
-        # If the old primary could still commit after a change of leader, some applications have written meanwhile while
-        # others waited. Then the outage has no clear start.
-        served_time = run.served_times.get(recovery.failed)
-        return None if start_time and served_time and served_time - start_time > _MAX_UNCERTAINTY else start_time
+        return next((step.start_time for step in noticed_blocks), None)
     if recovery.started_by != AUTOMATIC:
         return recovery.failure_time or recovery.start_time  # A primary that has not failed is fenced first.
     return (recovery.failure_time or recovery.detect_time) if recovery.requested_successor is None else None

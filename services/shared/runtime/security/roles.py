@@ -84,6 +84,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _A: "PreviewProxysql",
     },
     "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
+    "primacy.recovery.v1.ReportService": {_V: "GetReport"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},
     "primacy.recovery.v1.TopologyService": {
         _O: "Relocate RelocateReplicas Repoint MoveUp MakeCoPrimary TakeSiblings Detach Reattach "
@@ -113,6 +114,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
 }
 _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.analysis.v1.VerdictService": {_V: "WatchVerdicts"},
+    "primacy.recovery.v1.ObservationService": {_N: "GetObservations"},
     "primacy.recovery.v1.NodeReportService": {_V: "GetNodeReport", _N: "CheckRouters DropRouter"},
     "primacy.recovery.v1.AgentService": {Role.AGENT: "Connect HandOver Rewind"},
     "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
