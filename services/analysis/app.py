@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Final, NoReturn, TypeVar
 
-from primacy.analysis.v1.analysis_pb2 import LostDataCenter, PreflightResponse
+from primacy.analysis.v1.analysis_pb2 import ADVICE_SEVERITY_CRITICAL, LostDataCenter, PreflightResponse
 from primacy.consensus.v1 import journal_pb2
 
 from services.analysis.clients import PeerClients, journal_changes_in
@@ -26,10 +26,16 @@ from services.analysis.core.model import AnalysisLimits, FindingChanges, PeerMes
 from services.analysis.ports import Health, TopologySource
 from services.shared.group.follower import ConsensusFollower
 from services.shared.registry.items import Registry
-from services.shared.runtime.clock import until_tick_s
-from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, InstanceUnknown, InvalidField
+from services.shared.runtime.clock import monotonic_s, until_tick_s
+from services.shared.runtime.errors import (
+    ClusterUnknown,
+    DependencyUnavailable,
+    DomainError,
+    InstanceUnknown,
+    InvalidField,
+)
 from services.shared.runtime.rpc.grpc_client import resubscribe
-from services.shared.runtime.rpc.paging import page_of
+from services.shared.runtime.rpc.paging import format_token, page_of
 from services.shared.runtime.watching import WatchEnded, Watchers
 from services.shared.topology.key import InstanceKey
 
@@ -46,6 +52,7 @@ READ_AGAIN_PERIOD_S: Final = 0.5
 READS_AT_ONCE: Final = 32
 """Limit of pending probe requests, so that an outage of the whole fleet does not overload discovery."""
 REVIEW_PERIOD_S: Final = 1.0
+_PREFLIGHT_PAGE_S: Final = 10.0
 _MAX_REVIEWED: Final = 200
 """About as many instances are reviewed each second, so that the start of a large fleet leaves CPU for its probes."""
 _MAX_REVIEW: Final = timedelta(milliseconds=200)
@@ -397,13 +404,37 @@ class AnalysisApp:
 
     async def preflight(self, cluster: str) -> PreflightResponse:
         """Read a cluster now, and return what would break or slow its failover; raises as `list_findings`."""
-        if not cluster:
-            raise InvalidField("cluster", "is required: the id of a cluster, or its exact alias")
         await self._synced.wait()
         self._require_synced()
         cluster_id = self._cluster_id(cluster)
         inspection = await self._source.inspect(cluster_id)
         return report(*inspection_from_proto(inspection, self._analyst.context_of(cluster_id, self._clock())))
+
+    async def preflight_fleet(self, page_size: int, page_token: str) -> PreflightResponse:
+        """Return one page of the preflights of all clusters. Discovery reads one cluster at a time."""
+        await self._synced.wait()
+        self._require_synced()
+        places = [(cluster.alias, cluster.cluster_id) for cluster in self._analyst.clusters]
+        page, following = page_of(places, tuple, page_size, page_token)
+        fleet, deadline_s = PreflightResponse(next_page_token=following), monotonic_s() + _PREFLIGHT_PAGE_S
+        for place in page:
+            alias, cluster_id = place
+            try:
+                part = await self.preflight(cluster_id)
+            except DomainError as error:
+                part = PreflightResponse()
+                part.undecided.add(severity=ADVICE_SEVERITY_CRITICAL, check="readable", reason=str(error))
+            for entries in (part.advice, part.undecided):
+                for entry in entries:
+                    entry.cluster = alias
+            del part.restarts[:]
+            part.fixes.clear()
+            part.option_file.clear()
+            fleet.MergeFrom(part)
+            if monotonic_s() > deadline_s and place != page[-1]:
+                fleet.next_page_token = format_token(place)
+                break
+        return fleet
 
     def _explain_instance(self, key: InstanceKey) -> Explanation:
         explanation = self._analyst.explain(key, self._clock())

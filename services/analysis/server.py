@@ -62,6 +62,8 @@ class AnalysisServicer(analysis_pb2_grpc.AnalysisServiceServicer):
         )
 
     async def Preflight(self, request: pb.PreflightRequest, context: Any) -> pb.PreflightResponse:
+        if not request.cluster:
+            return await self._app.preflight_fleet(request.page_size, request.page_token)
         return await self._app.preflight(request.cluster)
 
 

@@ -29,8 +29,9 @@ class _Noun:
 
 
 _SERVER: Final = _Noun(
-    "Repair, move and describe single servers.",
+    "List, repair, move and describe servers.",
     {
+        "list": "overview:list_servers",
         "rejoin": "switchover:rejoin",
         "rebuild": "switchover:rebuild",
         "replication": "change:replication",
@@ -50,8 +51,10 @@ _SERVER: Final = _Noun(
     },
 )
 _CLUSTER: Final = _Noun(
-    "Name clusters, and declare how they are built.",
+    "List and name clusters, and declare how they are built.",
     {
+        "list": "overview:list_clusters",
+        "report": "overview:report",
         "primaries": "topology:primaries",
         "name": "registry.items:name",
         "downtime": "registry.items:cluster_downtime",
@@ -137,8 +140,8 @@ _SECTIONS: Final[Mapping[str, Mapping[str, tuple[str, str | _Noun]]]] = {
         "setting": ("fleet-wide switches", "registry.items:setting"),
     },
     "More about databases": {
-        "server": ("rebuild, downtime, ...", _SERVER),
-        "cluster": ("name, standby, ...", _CLUSTER),
+        "server": ("list, rebuild, ...", _SERVER),
+        "cluster": ("list, report, name, ...", _CLUSTER),
         "router": ("HAProxy for applications", "routing:app"),
     },
     "More about primacy": {

@@ -6,6 +6,8 @@ import enum
 import sys
 import uuid
 from collections.abc import Mapping
+from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -13,7 +15,8 @@ import typer
 from google.protobuf import duration_pb2
 
 from services.ctl.failure import CtlError, Exit
-from services.shared.runtime.config.values import parse_duration, read_secret
+from services.shared.runtime.clock import wall_now
+from services.shared.runtime.config.values import parse_duration, parse_time, read_secret
 from services.shared.runtime.rpc.requests import SERVER_FIELDS
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.key import InstanceKey
@@ -26,6 +29,10 @@ ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster
 OnlyClusterArgument = Annotated[
     str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, alias or any member; default: all.")
 ]
+SinceOption = Annotated[
+    str, typer.Option(metavar="TIME", help="Start of the period: 2027-01-05, 2027-01-05T03:00Z, or an age such as 24h.")
+]
+UntilOption = Annotated[str, typer.Option(metavar="TIME", help="Its end, likewise. A date means its local midnight.")]
 WaitOption = Annotated[
     bool, typer.Option("--wait/--no-wait", help="Show the progress until the end, or return at once.")
 ]
@@ -93,6 +100,23 @@ def parse_span(text: str) -> duration_pb2.Duration:
 def parse_optional_span(text: str) -> duration_pb2.Duration | None:
     """Parse a duration such as `2h`, or raise `CtlError`; return None for an empty text."""
     return parse_span(text) if text else None
+
+
+def parse_period(since: str, until: str) -> tuple[datetime | None, datetime | None]:
+    """Parse --since and --until, or raise `CtlError`; None for an empty text."""
+    now = wall_now()
+    begin, end = (_parse_time_or_age(text, now) if text else None for text in (since, until))
+    if begin and begin >= min(end or now, now):
+        raise CtlError("--since must be in the past, and before --until", Exit.USAGE)
+    return begin, end
+
+
+def _parse_time_or_age(text: str, now: datetime) -> datetime:
+    with suppress(ValueError):
+        return parse_time(text)
+    with suppress(ValueError, OverflowError):
+        return now - parse_duration(text)
+    raise CtlError(f"{text!r} is neither a time such as 2027-01-05T03:00Z, nor a duration such as 24h", Exit.USAGE)
 
 
 def parse_request_id(text: str) -> str:

@@ -611,6 +611,14 @@ async def get_health(suite: Suite, cluster: str) -> health_pb2.GetHealthResponse
     return await all_pages(get_page, health_pb2.GetHealthRequest(cluster=cluster))
 
 
+async def get_cluster_names(suite: Suite) -> dict[str, str]:
+    """Return the names of the clusters by UUID, as `primacy status` has them; empty if no node responds."""
+    try:
+        return {cluster.cluster_id: cluster.name for cluster in (await get_health(suite, "")).clusters}
+    except CtlError:
+        return {}
+
+
 async def blocked_findings(suite: Suite, cluster: str = "") -> list[recovery_pb2.BlockedFinding] | None:
     """Return the blocked findings from the leader's node, else from any other; None = no node responded."""
     request = recovery_pb2.ListBlockersRequest(cluster=cluster, view=recovery_pb2.BLOCKER_VIEW_FULL)

@@ -20,6 +20,7 @@ from typer.core import TyperCommand
 
 from services.ctl.arguments import parse_seconds
 from services.ctl.client import Suite, load_ctl_settings
+from services.ctl.completion import add_completion
 from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import DEFAULT_NODES, parse_nodes
 from services.ctl.output import OutputFormat, json_line
@@ -189,6 +190,8 @@ def command(
             parameters.update({name: option for name, option in declared.items() if name not in parameters})
         if timeout:
             parameters["timeout"] = parameters["timeout"].replace(default=timeout)
+        for parameter in parameters.values():
+            add_completion(parameter, lambda nodes: CommandSession.of(nodes or DEFAULT_NODES).suite)
 
         @functools.wraps(function)
         def run(**given: Any) -> None:

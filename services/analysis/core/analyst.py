@@ -52,7 +52,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import STALE_AFTER
 from services.shared.topology.reading_update import renewed
-from services.shared.topology.snapshot import TopologySnapshot, clusters_named
+from services.shared.topology.snapshot import Cluster, TopologySnapshot, clusters_named
 
 TopologyEvent = TopologySnapshot | TopologyDelta | TopologyProgress
 
@@ -304,6 +304,10 @@ class Analyst:
         chosen = sorted(self._view.clusters if cluster_ids is None else cluster_ids)
         views = (self._reviewer.view_of(cluster_id, self._findings, self._limits, now) for cluster_id in chosen)
         return tuple(notice for view in views for notice in reported_notices(view, self._limits))
+
+    @property
+    def clusters(self) -> Iterable[Cluster]:
+        return self._view.clusters.values()
 
     def context_of(self, cluster_id: str, now: datetime) -> ClusterContext:
         """Return what is known about a cluster besides its readings, without the findings of the decision table."""

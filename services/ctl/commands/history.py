@@ -6,9 +6,9 @@ import asyncio
 import enum
 import json
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime
 from functools import partial
 from typing import Annotated, Final, TypeVar
 
@@ -19,16 +19,16 @@ from primacy.consensus.v1 import audit_pb2
 from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.ctl.arguments import parse_endpoint, parse_seconds
-from services.ctl.client import ANALYSIS, AUDIT, HEALTH, RECOVERY, Suite, leader_first
+from services.ctl.arguments import SinceOption, UntilOption, parse_endpoint, parse_period
+from services.ctl.client import ANALYSIS, AUDIT, HEALTH, RECOVERY, Suite, get_cluster_names, leader_first
 from services.ctl.commands.recoveries import follow, list_recoveries, may_be_id, outcome, whole_id
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import PAGE_SIZE, ListT, OutputFormat, PageT
 from services.ctl.session import CommandSession, OptionGroup, command
-from services.ctl.views.audit import cluster_ids_in, is_dry_run
+from services.ctl.views.audit import is_dry_run
 from services.ctl.views.history import History, history_lines
 from services.ctl.views.recoveries import recoveries_lines, recovery_lines, summary_lines
-from services.shared.runtime.clock import wall_now
+from services.shared.mapping import time_to_proto
 
 T = TypeVar("T")
 
@@ -99,7 +99,8 @@ class _Query:
     suite: Suite
     cluster: str
     instance: str
-    since: Timestamp | None
+    since: datetime | None
+    until: datetime | None
     limit: int
 
     def recoveries_request(self, given: RecoveryFilter, *, everything: bool) -> pb.ListRecoveriesRequest:
@@ -109,7 +110,8 @@ class _Query:
             kinds=[]
             if everything
             else [kind for kind in pb.RecoveryKind.values() if kind and kind not in _RECONCILIATIONS],
-            since_time=self.since,
+            since_time=time_to_proto(self.since),
+            until_time=time_to_proto(self.until),
             page_size=min(self.limit, PAGE_SIZE),  # The group keeps no more than one page.
             view=pb.RECOVERY_VIEW_FULL,
         )
@@ -117,13 +119,14 @@ class _Query:
         return request
 
     async def calls(self, given: CallFilter, *, with_dry_runs: bool) -> list[audit_pb2.AuditRecord]:
-        request = audit_pb2.ListAuditRecordsRequest(since_time=self.since)
+        request = audit_pb2.ListAuditRecordsRequest(since_time=time_to_proto(self.since))
         request.MergeFrom(given.request)
         names = await self._names_of_cluster() if self.cluster else []
 
         def is_wanted(record: audit_pb2.AuditRecord) -> bool:
             return (
                 (with_dry_runs or not is_dry_run(record))
+                and self._is_in_period(record.start_time)
                 and (not names or _names_any(record, names))
                 and (not self.instance or _names_any(record, [self.instance]))
             )
@@ -160,8 +163,11 @@ class _Query:
         )
 
     def _includes(self, instance: str, time: Timestamp) -> bool:
-        is_recent = self.since is None or time.ToNanoseconds() >= self.since.ToNanoseconds()
-        return is_recent and self.instance in ("", instance)
+        return self._is_in_period(time) and self.instance in ("", instance)
+
+    def _is_in_period(self, stamp: Timestamp) -> bool:
+        time = stamp.ToDatetime(UTC)
+        return (self.since is None or time >= self.since) and (self.until is None or time < self.until)
 
     async def _newest(
         self, ask: Callable[[ListT], Awaitable[PageT]], request: ListT, wanted: Callable[[PageT], list[T]]
@@ -204,7 +210,8 @@ async def history(
         str, typer.Option("--cluster", metavar="CLUSTER", help="Only this cluster: its id, alias or any member.")
     ] = "",
     instance: Annotated[str, typer.Option(metavar="HOST:PORT", help="Only entries about this server.")] = "",
-    since: Annotated[str, typer.Option(metavar="DURATION", help="Only entries within this time, such as 24h.")] = "",
+    since: SinceOption = "",
+    until: UntilOption = "",
     limit: Annotated[
         int | None, typer.Option(min=1, help="Most entries; default: 10, with --since or in JSON 100 of each kind.")
     ] = None,
@@ -230,7 +237,7 @@ async def history(
         session.suite,
         subject or cluster,
         instance and parse_endpoint(instance),
-        _time_ago(since) if since else None,
+        *parse_period(since, until),
         limit or (_SCREEN if is_screen else _MANY),
     )
     request = query.recoveries_request(recovery_filter, everything=everything)
@@ -268,33 +275,12 @@ async def history(
         entries["finding_changes"] = changes
     if not entries:
         raise failures[0]
-    shown_calls = entries.get("calls", ()) if session.output is OutputFormat.TEXT else ()
-    cluster_names = await _cluster_names(session.suite, cluster_ids_in(shown_calls))
+    needs_names = session.output is OutputFormat.TEXT and not failures  # They would wait for the same nodes again.
+    cluster_names = await get_cluster_names(session.suite) if needs_names else {}
     session.show(lambda: history_lines(entries, query.limit, cluster_names), entries)
     for failure in failures:
         sys.stderr.write(f"primacy: the list is not complete: {failure}\n")
     return Exit.UNAVAILABLE if failures else Exit.OK
-
-
-async def _cluster_names(suite: Suite, cluster_ids: Iterable[str]) -> dict[str, str]:
-    """Return the names of clusters by UUID, as far as a node responds and the clusters still exist."""
-    names: dict[str, str] = {}
-    for cluster_id in sorted(cluster_ids):
-        request = health_pb2.GetHealthRequest(cluster=cluster_id)
-        try:
-            response = await suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
-        except CtlError as error:
-            if error.exit_code is Exit.UNAVAILABLE:
-                break
-            continue
-        names |= {cluster.cluster_id: cluster.name for cluster in response.clusters}
-    return names
-
-
-def _time_ago(duration: str) -> Timestamp:
-    time = Timestamp()
-    time.FromDatetime(wall_now() - timedelta(seconds=parse_seconds(duration)))
-    return time
 
 
 async def _show_one(session: CommandSession[History], recovery_id: str, *, watch: bool, full: bool) -> Exit:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Annotated, Final
 
 import typer
@@ -11,15 +11,22 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, topology_pb2
 
-from services.ctl.arguments import ReasonOption, parse_request_id
-from services.ctl.client import ANALYSIS, HEALTH, TOPOLOGY, Suite, expected_epoch
+from services.ctl.arguments import OnlyClusterArgument, ReasonOption, parse_request_id
+from services.ctl.client import ANALYSIS, HEALTH, TOPOLOGY, Suite, expected_epoch, get_health
 from services.ctl.commands.findings import complete_advice
 from services.ctl.commands.recoveries import follow
 from services.ctl.failure import CtlError, Exit
 from services.ctl.prompt import can_ask, confirm
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import enum_word, good, line
-from services.ctl.views.plan import apply_hint, fix_lines, preflight_lines, restart_lines, would_break
+from services.ctl.views.plan import (
+    apply_hint,
+    fix_lines,
+    fleet_preflight_lines,
+    preflight_lines,
+    restart_lines,
+    would_break,
+)
 from services.shared.runtime.clock import monotonic_s
 
 _BREAKS, _NOTE = analysis_pb2.ADVICE_SEVERITY_CRITICAL, analysis_pb2.ADVICE_SEVERITY_NOTE
@@ -53,7 +60,7 @@ PreflightSession = CommandSession[analysis_pb2.PreflightResponse]
 @command(timeout="3m")
 async def preflight(
     session: PreflightSession,
-    cluster: Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, alias or any member.")],
+    cluster: OnlyClusterArgument = "",
     apply: Annotated[bool, typer.Option("--apply", help="Correct the settings of the servers.")] = False,
     yes: Annotated[bool, typer.Option("--yes", help="With --apply: do not ask.")] = False,
     full: Annotated[bool, typer.Option("--full", help="Also show the effect and the fix of each note.")] = False,
@@ -65,18 +72,24 @@ async def preflight(
     prevents a failover, and a `risk` can lose data or delay one. Exit code 5 if something would break a failover, or
     could not be checked.
 
+    Without CLUSTER, it checks all clusters in turn, and shows each finding once, with the clusters that have it. --full
+    then adds the servers and the fixes.
+
     --apply shows its changes and their price, asks, makes them, and lists what is left. It restarts no server. MariaDB
     cannot persist settings, so its agent writes them to an option file if it allows that. Otherwise they are printed.
     """
     if yes and not apply:
         raise CtlError("--yes needs --apply", Exit.USAGE)
-    report = await _report(session.suite, cluster)
+    if apply and not cluster:
+        raise CtlError("--apply needs a CLUSTER", Exit.USAGE)
+    report = await (_report(session.suite, cluster) if cluster else _report_fleet(session.suite))
     change = recovery_pb2.TopologyChange()
     if apply and report.fixes:
         change = await _apply(session, report, reason, asks=not yes)
         report = await _report(session.suite, cluster)
     next_steps = restart_lines(report, cluster, change) if apply else apply_hint(report, cluster)
-    session.show(lambda: [*preflight_lines(report, brief=apply, full=full), *next_steps], report)
+    lines = preflight_lines(report, brief=apply, full=full) if cluster or full else fleet_preflight_lines(report)
+    session.show(lambda: [*lines, *next_steps], report)
     return Exit.WRONG if would_break(report) else Exit.OK
 
 
@@ -88,24 +101,56 @@ async def _report(suite: Suite, cluster: str) -> analysis_pb2.PreflightResponse:
         _add_health(report, await _readiness(suite, cluster))
     except CtlError as error:
         report.undecided.add(severity=_BREAKS, check="failover-ready", reason=str(error))
+    report.advice.sort(key=lambda advice: advice.severity != _BREAKS)
+    return report
+
+
+async def _report_fleet(suite: Suite) -> analysis_pb2.PreflightResponse:
+    report = await suite.all(ANALYSIS, lambda stub: stub.Preflight, analysis_pb2.PreflightRequest())
+    await _complete_remedies(suite, report)
+    try:
+        health = await _settled_health(lambda _: get_health(suite, ""))
+    except CtlError as error:
+        report.undecided.add(severity=_BREAKS, check="failover-ready", reason=str(error))
+        return report
+    _add_health(report, _list_unmet(health.fleet.conditions, ()))
+    for known in health.clusters:
+        _add_health(report, _list_unmet((), [known]), known.name)
+    report.advice.sort(key=lambda advice: (advice.severity != _BREAKS, advice.severity == _NOTE))
     return report
 
 
 async def _readiness(suite: Suite, cluster: str) -> list[Condition]:
-    """Return the unmet conditions that only the nodes know. It waits a while for those that may be transient."""
-    request, deadline_s = health_pb2.GetHealthRequest(cluster=cluster, check_logins=True), monotonic_s() + _PENDING_S
-    while True:
-        health = await suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
-        of_cluster = (condition for known in health.clusters for condition in known.conditions)
-        ready = (condition for condition in of_cluster if condition.type == Condition.TYPE_FAILOVER_READY)
-        unmet = [cause for cause in (*ready, *health.fleet.conditions) if cause.status != Condition.STATUS_TRUE]
-        if monotonic_s() > deadline_s or not any(condition.pending for condition in unmet):
-            return unmet
-        request.check_logins = False
+    """Return the unmet conditions that only the nodes know."""
+
+    def read(is_first: bool) -> Awaitable[health_pb2.GetHealthResponse]:
+        request = health_pb2.GetHealthRequest(cluster=cluster, check_logins=is_first)
+        return suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
+
+    health = await _settled_health(read)
+    return _list_unmet(health.fleet.conditions, health.clusters)
+
+
+async def _settled_health(
+    read: Callable[[bool], Awaitable[health_pb2.GetHealthResponse]],
+) -> health_pb2.GetHealthResponse:
+    """Return the health, after waiting a while for conditions that may be transient. `read` gets True at first."""
+    deadline_s, health = monotonic_s() + _PENDING_S, await read(True)
+    while monotonic_s() <= deadline_s and any(
+        condition.pending for condition in _list_unmet(health.fleet.conditions, health.clusters)
+    ):
         await asyncio.sleep(_POLL_S)
+        health = await read(False)
+    return health
 
 
-def _add_health(report: analysis_pb2.PreflightResponse, conditions: Sequence[Condition]) -> None:
+def _list_unmet(of_group: Iterable[Condition], clusters: Iterable[health_pb2.ClusterHealth]) -> list[Condition]:
+    of_clusters = (condition for cluster in clusters for condition in cluster.conditions)
+    ready = (condition for condition in of_clusters if condition.type == Condition.TYPE_FAILOVER_READY)
+    return [cause for cause in (*ready, *of_group) if cause.status != Condition.STATUS_TRUE]
+
+
+def _add_health(report: analysis_pb2.PreflightResponse, conditions: Sequence[Condition], cluster: str = "") -> None:
     """Add the problems that `primacy status` shows to a report, each once."""
     causes = (cause for condition in conditions for cause in (condition, *condition.further_causes))
     listed = set[str]()
@@ -117,10 +162,9 @@ def _add_health(report: analysis_pb2.PreflightResponse, conditions: Sequence[Con
         entry = {"severity": _BREAKS if breaks else _NOTE, "instance": cause.instance, "check": cause.reason}
         if cause.status == Condition.STATUS_FALSE:
             effect = "`primacy status` reports this too"
-            report.advice.add(**entry, problem=cause.evidence, reason=effect, remedy=cause.advice.text)
+            report.advice.add(**entry, problem=cause.evidence, reason=effect, cluster=cluster, remedy=cause.advice.text)
         else:
-            report.undecided.add(**entry, reason=cause.evidence)
-    report.advice.sort(key=lambda advice: advice.severity != _BREAKS)
+            report.undecided.add(**entry, reason=cause.evidence, cluster=cluster)
 
 
 async def _complete_remedies(suite: Suite, report: analysis_pb2.PreflightResponse) -> None:

@@ -37,11 +37,6 @@ def is_dry_run(record: pb.AuditRecord) -> bool:
         return False
 
 
-def cluster_ids_in(records: Sequence[pb.AuditRecord]) -> set[str]:
-    """Return the UUIDs by which calls have named clusters, as the console does."""
-    return {cluster_id for record in records for cluster_id in _CLUSTER_ID.findall(record.arguments + record.replaced)}
-
-
 def _cells(record: pb.AuditRecord, cluster_names: Mapping[str, str]) -> Sequence[Cell]:
     def named(text: str) -> str:
         return _CLUSTER_ID.sub(lambda match: f'"cluster": {json.dumps(cluster_names.get(match[1], match[1]))}', text)

@@ -29,7 +29,10 @@ def history_lines(history: History, limit: int, cluster_names: Mapping[str, str]
     """Return at most `limit` entries, newest first; `cluster_names` are by UUID."""
     calls, attempts = history.get("calls", ()), history.get("attempts", ())
     entries: list[tuple[Timestamp, Sequence[Line]]] = [
-        *((recovery.start_time, recoveries_lines([recovery])) for recovery in history.get("recoveries", ())),
+        *(
+            (recovery.start_time, recoveries_lines([recovery], cluster_names))
+            for recovery in history.get("recoveries", ())
+        ),
         *((call.start_time, [row]) for call, row in zip(calls, audit_lines(calls, cluster_names), strict=True)),
         *((attempt.begin_time, [row]) for attempt, row in zip(attempts, attempts_lines(attempts), strict=True)),
         *((change.change_time, [change_line(change)]) for change in history.get("finding_changes", ())),

@@ -320,6 +320,28 @@ def preflight_lines(response: analysis_pb2.PreflightResponse, *, brief: bool = F
     return [*lines, _summary_line(response), *hint]
 
 
+def fleet_preflight_lines(response: analysis_pb2.PreflightResponse) -> list[Line]:
+    """Return each failed check once, with the names of all clusters that fail it."""
+
+    def entry(head: Line, clusters: Iterable[str]) -> list[Line]:
+        names = ", ".join(sorted({name or "all clusters" for name in clusters}))
+        return [*wrapped([head], hang=7), *wrapped(indent([line("in ", strong(names))], 7), hang=3)]
+
+    lines: list[Line] = []
+    for findings in _grouped_by(response.advice, lambda advice: (advice.severity, advice.check)):
+        first, (style, word) = findings[0], _WORDS.get(findings[0].severity, (warn, "unknown"))
+        example = "for example, " * any(advice.problem != first.problem for advice in findings)
+        head = line(style(f"{word:<6}"), f" {first.check}: {example}{first.problem}")
+        lines += entry(head, (advice.cluster for advice in findings))
+    for checks in _grouped_by(response.undecided, lambda check: check.check):
+        head = line(warn("?     "), f" {checks[0].check}: could not be checked")
+        lines += entry(head, (check.cluster for check in checks))
+    if response.unread:
+        lines += wrapped([line(bad("unread"), " ", strong(", ".join(response.unread)))], hang=7)
+    hint = [line(dim("`primacy preflight CLUSTER` shows the fixes"))] if lines else []
+    return [*lines, _summary_line(response), *hint]
+
+
 def apply_hint(report: analysis_pb2.PreflightResponse, cluster: str) -> list[Line]:
     has_work = report.advice and report.fixes
     return [line(f"To correct the settings: primacy preflight {quoted(cluster)} --apply")] if has_work else []

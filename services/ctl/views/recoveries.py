@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
+from types import MappingProxyType
 from typing import Final
 
 from primacy.recovery.v1 import recovery_pb2 as pb
@@ -53,12 +54,18 @@ _NEVER_FLAPPING: Final = frozenset(
 """Kinds that do not begin a failover cooldown."""
 
 
-def recoveries_lines(recoveries: Sequence[pb.Recovery]) -> list[Line]:
-    """Return two lines per recovery, in the order given: what happened, then its cluster, duration, loss and id."""
+def recoveries_lines(
+    recoveries: Sequence[pb.Recovery], cluster_names: Mapping[str, str] = MappingProxyType({})
+) -> list[Line]:
+    """Return two lines per recovery, in the order given: what happened, then its times, loss, cluster and id."""
     lines: list[Line] = []
     for recovery in recoveries:
         _, state, what, took, loss, cluster, _ = recovery_cells(recovery)
-        facts = (cell for cell in (state, took, loss, cluster) if plain(cell))
+        if outage := narrate(recovery).outage:
+            took = line(f"{outage} without writes (took ", took, ")")
+        facts = (
+            cell for cell in (state, took, loss, line(cluster_names.get(recovery.cluster_id, cluster))) if plain(cell)
+        )
         details = line("  ", *(part for cell in facts for part in (cell, "  ")), dim(recovery.recovery_id[:8]))
         lines += [line(dim(_start(recovery)), "  ", what), details]
     return wrapped(lines)

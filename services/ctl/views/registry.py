@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, Final
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -40,10 +41,16 @@ DEFAULT_DURABILITY_LINES: Final = (
 """What `init` and `discover` state before primacy takes a cluster on."""
 
 
-def item_lines(kind: str, items: Sequence[Any]) -> list[Line]:
-    """Return one line per item; `kind` is the name of its message, such as `Downtime`."""
+SCOPED_KINDS: Final = ("Downtime", "Policy")
+
+
+def item_lines(kind: str, items: Sequence[Any], cluster_names: Mapping[str, str] = MappingProxyType({})) -> list[Line]:
+    """Return one line per item; `kind` is the name of its message, such as `Downtime`. Names are by UUID."""
     cells, nothing = _KINDS[kind]
     rows = [(*cells(item), item.written.owner, dim(item.written.reason or "-")) for item in items]
+    if kind in SCOPED_KINDS:
+        scopes = (strong(scope_text(item, cluster_names.get(item.cluster_id, ""))) for item in items)
+        rows = [(scope, *row) for scope, row in zip(scopes, rows, strict=True)]
     return columns(rows) or [line(nothing)]
 
 
@@ -102,7 +109,7 @@ def _until(item: registry_pb2.InstancePromotionRule | registry_pb2.Pool | regist
 
 
 def _downtime(item: registry_pb2.Downtime) -> Cells:
-    return strong(scope_text(item)), f"from {time_text(item.begin_time)}", f"until {time_text(item.end_time)}"
+    return f"from {time_text(item.begin_time)}", f"until {time_text(item.end_time)}"
 
 
 def _rule(item: registry_pb2.InstancePromotionRule) -> Cells:
@@ -136,7 +143,7 @@ def _setting(item: registry_pb2.Setting) -> Cells:
 
 
 def _policy(item: registry_pb2.Policy) -> Cells:
-    return strong(scope_text(item)), _policy_fields(item), _expiry(item)
+    return _policy_fields(item), _expiry(item)
 
 
 def _policy_fields(item: registry_pb2.Policy) -> str:
@@ -174,18 +181,21 @@ SWITCH_ON: Final = "primacy setting set recoveries on --reason WHY"
 LET_ACT: Final = "primacy policy set SCOPE --mode act --reason WHY"
 
 
-def standing_lines(standing: policy_pb2.GetPolicyResponse) -> list[Line]:
+def standing_lines(standing: policy_pb2.GetPolicyResponse, named: str = "") -> list[Line]:
     """Return each part of the policy, then the global switch and the circuit breaker on automatic recoveries."""
     values = values_of(standing.effective)
-    rows = [(strong(option_name(name)), field_text(name, values.get(name)), _source(standing, name)) for name in FIELDS]
+    rows = [
+        (strong(option_name(name)), field_text(name, values.get(name)), _source(standing, name, named))
+        for name in FIELDS
+    ]
     return [*columns(rows), _switch(standing), _circuit_breaker(standing.brake)]
 
 
-def _source(standing: policy_pb2.GetPolicyResponse, name: str) -> Line:
+def _source(standing: policy_pb2.GetPolicyResponse, name: str, named: str = "") -> Line:
     source = standing.sources.get(name)
     if source is None:
         return line(dim("default, or setting of the node" if name == "mode" else "default"))
-    scope = "the fleet" if source.fleet else scope_text(source)
+    scope = "the fleet" if source.fleet else scope_text(source, named)
     return line(dim(f"policy of {scope}, by {source.written.owner}: {source.written.reason or '-'}"))
 
 

@@ -18,6 +18,7 @@ from primacy.recovery.v1 import health_pb2
 
 from services.ctl.health_check import SERVING
 from services.ctl.text import (
+    COLUMNS,
     Cell,
     Line,
     age_text,
@@ -31,8 +32,10 @@ from services.ctl.text import (
     good,
     indent,
     line,
+    shortened,
     strong,
     warn,
+    width,
     wrapped,
 )
 from services.ctl.views.advice import to_do_lines
@@ -44,7 +47,7 @@ from services.shared.topology.instance import heading_of
 from services.shared.wording import and_more
 
 _SCREEN: Final = 18
-"""Lines for clusters and the group, after which further clusters are only counted."""
+"""Lines for clusters and the group, after which further clusters get no story."""
 _BEHIND: Final = 1.2
 """A node is overloaded if its interval between probes exceeds the setting by this factor; less may be temporary."""
 _MAX_IGNORED: Final = 50
@@ -69,7 +72,7 @@ def _first_line(story: health_pb2.Story) -> str:
 def health_lines(
     response: health_pb2.GetHealthResponse, now: datetime, *, of_cluster: bool = False, full: bool = False
 ) -> list[Line]:
-    """Return the verdict, the stories of the worst clusters, and the problems of the group.
+    """Return the clusters that need attention, the stories of the worst ones, and the problems of the group.
 
     Args:
         full: Show every cluster, and every condition with its evidence.
@@ -79,7 +82,9 @@ def health_lines(
     stated = tuple(cluster.story.action for cluster in clusters[:1])
     problems = {cause.evidence: cause for cause in _not_true(response.fleet.conditions)}
     first = problems.pop(summary, None)
-    lines = [] if clusters and summary == _headline(clusters[0]) else wrapped([line(_verdict(verdict), f": {summary}")])
+    lines = (
+        [] if clusters and summary == _headline(clusters[0]) else wrapped([line(verdict_word(verdict), f": {summary}")])
+    )
     if first is not None and not _is_stated(first, stated):
         lines += wrapped(indent(to_do_lines(first.advice, full=full)))
     group = [
@@ -89,11 +94,12 @@ def health_lines(
         for content in (line(_scope(cause), f": {cause.evidence}."), *indent(to_do_lines(cause.advice, full=full)))
     ]
 
+    attention = _attention_lines(clusters)
     for number, cluster in enumerate(clusters):
-        word = line(_verdict(cluster.verdict if lines else verdict), ": ")
+        word = line(verdict_word(cluster.verdict if lines else verdict), ": ")
         is_plain = bool(lines) and cluster.verdict == health_pb2.VERDICT_HEALTHY
         story = _story_lines(cluster, line() if is_plain else word, with_details=full or len(clusters) == 1, full=full)
-        if number and not full and len(lines) + len(story) + len(group) > _SCREEN:
+        if number and not full and len(attention) + len(lines) + len(story) + len(group) > _SCREEN:
             counts = Counter(enum_word(health_pb2.Verdict, other.verdict) for other in clusters)
             total = f"{len(clusters)} clusters: " + ", ".join(f"{count} {word}" for word, count in counts.items())
             lines += wrapped([line(total, dim("; see `primacy status CLUSTER`"))])
@@ -106,7 +112,21 @@ def health_lines(
         if full:
             lines += wrapped(indent(last_verification_lines(cluster, now)))
             lines += indent([*_conditions_lines(cluster.conditions, now), *unsettled_lines(cluster)])
-    return lines + (_group_lines(response.fleet, now) if full else wrapped(group))
+    return [*attention, *lines, *(_group_lines(response.fleet, now) if full else wrapped(group))]
+
+
+def _attention_lines(clusters: Sequence[health_pb2.ClusterHealth]) -> list[Line]:
+    """Return one line for each cluster that is not healthy. A single one needs none, because its story comes first."""
+    troubled = [cluster for cluster in clusters if cluster.verdict != health_pb2.VERDICT_HEALTHY]
+    if len(troubled) < 2:
+        return []
+    heads = columns([(verdict_word(cluster.verdict), strong(cluster.name), "") for cluster in troubled])
+    room = max(COLUMNS - width(heads[0]), COLUMNS // 2)
+    texts = (
+        _without_domain([member.endpoint for member in cluster.members], _first_line(cluster.story))
+        for cluster in troubled
+    )
+    return [*(line(head, shortened(text, room)) for head, text in zip(heads, texts, strict=True)), line()]
 
 
 def _display_order(cluster: health_pb2.ClusterHealth) -> tuple[int, bool, bool, str]:
@@ -124,8 +144,8 @@ def _scope(cause: Condition) -> Cell:
 
 
 def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_details: bool, full: bool) -> list[Line]:
-    story, shortened = cluster.story, partial(_without_domain, [member.endpoint for member in cluster.members])
-    body = [line(shortened(sentence)) for sentence in story.why[1:]]
+    story, abbreviate = cluster.story, partial(_without_domain, [member.endpoint for member in cluster.members])
+    body = [line(abbreviate(sentence)) for sentence in story.why[1:]]
     if story.action:
         # Only the operator can weigh a longer outage against the writes that have one copy.
         needs_choice = cluster.HasField("degrade_time") and story.writes == health_pb2.Story.WRITES_FAIL
@@ -135,14 +155,14 @@ def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_detai
         body += to_do_lines(story.advice, full=True, label="Optional") if full else []
     body += _verdict_lines(cluster) if with_details and not full else []
     if story.earlier:
-        body.append(line(dim("Earlier: "), shortened(story.earlier)))
+        body.append(line(dim("Earlier: "), abbreviate(story.earlier)))
     has_outage = story.writes not in (health_pb2.Story.WRITES_WORK, health_pb2.Story.WRITES_CLOSED)
     body += _rebuild_lines(cluster) if full or not has_outage else []
     if with_details:
         body += _agents_lines(cluster, full=full)
         body += to_do_lines(cluster.next_step, full=True, label="Next step")
     heading = strong(heading_of(cluster.name, cluster.primary))
-    return wrapped([line(verdict, heading, f": {shortened(_first_line(story))}"), *indent(body)])
+    return wrapped([line(verdict, heading, f": {abbreviate(_first_line(story))}"), *indent(body)])
 
 
 def _verdict_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
@@ -174,7 +194,7 @@ def _group_lines(fleet: health_pb2.FleetHealth, now: datetime) -> list[Line]:
     return [title, *indent(_conditions_lines(fleet.conditions, now))]
 
 
-def _verdict(verdict: int) -> Cell:
+def verdict_word(verdict: int) -> Cell:
     if verdict == health_pb2.VERDICT_HEALTHY:
         return good("healthy")
     return (bad if verdict == health_pb2.VERDICT_CRITICAL else warn)(enum_code(health_pb2.Verdict, verdict))

@@ -174,7 +174,7 @@ def _ring_starts(instances: Mapping[InstanceKey, Instance]) -> list[InstanceKey]
     return sorted(instances, key=lambda key: (instances[key].read_only is not False, key))
 
 
-_HEADER: Final = ("SERVER", "SITE", "STATE", "MODE", "LAG", "SEMI-SYNC", "VERSION")
+HEADER: Final = ("SERVER", "SITE", "STATE", "MODE", "LAG", "SEMI-SYNC", "VERSION")
 
 
 def cells(instance: Instance) -> tuple[Span, ...]:
@@ -344,7 +344,7 @@ def tree_lines(instances: Iterable[Instance], primary: InstanceKey | None) -> li
     """Return a header, then each instance of a cluster below its source, with its notes; the primary comes first."""
     known = {instance.key: instance for instance in instances}
     trees = grow(known, primary)
-    header, *rows = columns([tuple(map(dim, _HEADER)), *tree_rows(_subtree(tree, primary) for tree in trees)])
+    header, *rows = columns([tuple(map(dim, HEADER)), *tree_rows(_subtree(tree, primary) for tree in trees)])
     lines = [header]
     for row, branch in zip(rows, (branch for tree in trees for branch in _in_order(tree)), strict=True):
         remarks = [line(note) for note in notes(branch.instance, branch.parent, known)]

@@ -270,4 +270,4 @@ async def show_effective(
     if names_instance(scope):
         request.instance = parse_endpoint(scope)
     standing = await session.suite.first(RECOVERY.call(lambda stub: stub.GetPolicy, request))
-    session.show(lambda: standing_lines(standing), standing)
+    session.show(lambda: standing_lines(standing, request.cluster), standing)

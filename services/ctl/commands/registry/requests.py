@@ -19,11 +19,12 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2
 
 from services.ctl.arguments import RequestIdOption, fields_of, names_instance, parse_endpoint, parse_request_id
-from services.ctl.client import ANALYSIS, DISCOVERY, HEALTH, PRIMARIES, REGISTRY, Call, Method, Suite
+from services.ctl.client import ANALYSIS, DISCOVERY, HEALTH, PRIMARIES, REGISTRY, Call, Method, Suite, get_cluster_names
 from services.ctl.failure import CtlError, Exit
+from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, OptionGroup, command, requester, with_parameters_of
 from services.ctl.text import wrapped
-from services.ctl.views.registry import item_lines, written_line
+from services.ctl.views.registry import SCOPED_KINDS, item_lines, written_line
 
 _ALIAS_WAIT_S, _ALIAS_POLL_S = 3.0, 0.05
 
@@ -163,7 +164,10 @@ async def show_list(
     whole = await session.suite.all(REGISTRY, method, request, from_leader=fresh)
     field = whole.DESCRIPTOR.fields[0]
     items = getattr(whole, field.name)
-    session.show(lambda: item_lines(field.message_type.name, items), {field.name: items})
+    kind = field.message_type.name
+    has_clusters = kind in SCOPED_KINDS and any(item.cluster_id for item in items)
+    names = await get_cluster_names(session.suite) if has_clusters and session.output is OutputFormat.TEXT else {}
+    session.show(lambda: item_lines(kind, items, names), {field.name: items})
 
 
 async def set_subject(suite: Suite, request: Any, subject: str) -> None:

@@ -8,7 +8,7 @@ import pytest
 from primacy.consensus.v1 import audit_pb2 as pb
 
 from services.ctl.text import plain
-from services.ctl.views.audit import audit_lines, cluster_ids_in
+from services.ctl.views.audit import audit_lines
 
 SWITCHED = pb.AuditRecord(
     caller="unix:ann",
@@ -69,6 +69,5 @@ def test_dry_run_is_marked_and_a_cluster_has_its_name() -> None:
     cluster_id = "c52860fa-6c03-5d1c-94d7-5fd89df68c4c"
     arguments = f'{{"cluster": "{cluster_id}", "validate_only": true}}'
     records = [pb.AuditRecord(method="/a.B/StartSwitchover", status="OK", arguments=arguments)]
-    assert cluster_ids_in(records) == {cluster_id}
     (text,) = audit_lines(records, {cluster_id: "shop"})
     assert plain(text).endswith("dry run of StartSwitchover  ok  cluster=shop")

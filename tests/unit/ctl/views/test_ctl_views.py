@@ -558,13 +558,16 @@ def test_status_omits_the_common_domain_except_in_commands(hosts: tuple[str, str
     assert shown[-2:] == [f"shop: writes work on {short}. Closed.", f"  `primacy drain {hosts[0]}:3306`"]
 
 
-def test_status_of_a_thousand_clusters_fits_on_a_screen_with_the_worst_first() -> None:
+def test_status_of_a_thousand_clusters_names_each_troubled_one_with_the_worst_first() -> None:
     response = health_pb2.GetHealthResponse(clusters=[broken_cluster(f"c{number}") for number in range(1000)])
     response.clusters[700].verdict = health_pb2.VERDICT_CRITICAL
+    response.clusters[5].verdict = health_pb2.VERDICT_HEALTHY
     lines = [plain(line) for line in health_lines(response, NOW)]
-    assert len(lines) < 25
-    assert lines[1].startswith("CRITICAL: c700: ")
-    assert lines[-1].startswith("1000 clusters: 1 critical, 999 warning")
+    assert lines[0] == "CRITICAL  c700  writes work. r has stopped."
+    assert {line.split()[1] for line in lines[:999]} == {f"c{number}" for number in range(1000)} - {"c5"}
+    assert len(lines[999:]) < 25
+    assert lines[1001].startswith("CRITICAL: c700: ")
+    assert lines[-1].startswith("1000 clusters: 1 critical, 998 warning, 1 healthy")
 
 
 @pytest.mark.parametrize(("poll_ms", "is_behind"), [(5500, False), (12_000, True)])
