@@ -218,7 +218,7 @@ class Routing:
         """Return the servers whose data may be read; `!` marks those that keep their connections, but get no more."""
         replicas = {name: member for name, member in (cluster.members or {}).items() if name != primary.endpoint}
         fit = [name for name in replicas if not cluster.readiness[name].why_no_reads(max_lag, cluster.down)]
-        chosen = [name for name in fit if site and replicas[name].data_center == site]
+        chosen = [name for name in fit if site and replicas[name].data_center.casefold() == site.casefold()]
         chosen = chosen or [name for name in fit if name not in distant]
         fresh = [name for name in replicas if cluster.is_fresh(name, max_lag)]
         if cluster.standing(primary) in _READABLE:

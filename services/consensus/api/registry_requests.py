@@ -49,7 +49,7 @@ from services.shared.runtime.rpc.requests import (
 )
 from services.shared.runtime.security.roles import ROLE_URI, Grant, Role, carried, typed
 from services.shared.runtime.security.trust import member_id_of
-from services.shared.topology.instance import is_endpoint
+from services.shared.topology.instance import why_invalid_alias
 
 MAX_REASON: Final = 1_000
 DAY_MS: Final = 24 * 3_600 * 1_000
@@ -106,8 +106,8 @@ def _check_policy(policy: pb.Policy) -> None:
 
 
 def _check_cluster_name(name: pb.ClusterName) -> None:
-    if is_endpoint(name.alias):
-        raise InvalidField("alias", "has the form of an endpoint, which would name a server, not the cluster")
+    if problem := why_invalid_alias(name.alias):
+        raise InvalidField("alias", problem)
 
 
 def _check_setting(setting: pb.Setting) -> None:

@@ -41,7 +41,7 @@ from services.consensus.core.state.registry import POLICY, TRUST_KINDS, Item, It
 from services.consensus.member_loop import MemberLoop
 from services.shared.narration.impact import require_confirmed
 from services.shared.narration.policies import describe_policy_change
-from services.shared.registry.items import Scope
+from services.shared.registry.items import Scope, why_site_is_misspelt
 from services.shared.registry.policy import has_strict_timeout, require_supported, values_of
 from services.shared.runtime.clock import monotonic_s, until_tick_s
 from services.shared.runtime.errors import (
@@ -348,6 +348,14 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
         if (instances or cluster_id) and not request.force:
             published = self._app.loop.machine.directory.get(cluster_id) is not None
             await self._servers.require(instances, "" if published else cluster_id)
+            if kind.name == "instance_site":
+                sites = (
+                    item.value.site
+                    for item in self._app.loop.machine.registry.all(kind.name)
+                    if item.key != command.key
+                )
+                if problem := why_site_is_misspelt(request.site, sites):
+                    raise InvalidField("site", f"{problem}, or --force to rename the site")
         return await self._write(command, request)
 
     async def _check_policy(self, policy: registry_pb2.Policy) -> None:

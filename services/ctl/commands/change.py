@@ -43,6 +43,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, OptionGroup, command, continues, requester
 from services.ctl.text import line
 from services.ctl.views.plan import change_lines, change_plan_lines, errant_lines, run_plan_line
+from services.shared.wording import quoted
 
 
 class Switch(enum.StrEnum):
@@ -472,7 +473,9 @@ async def enable_gtid(
                 progress.show(step for step in recovery.steps if step.state == step.STATE_RUNNING and step.wait)
     result = f"All members of {cluster} now use GTIDs."
     if check_only:
-        result = f"The members keep counting unsafe statements; `primacy cluster enable-gtid {cluster}` continues."
+        result = (
+            f"The members keep counting unsafe statements; `primacy cluster enable-gtid {quoted(cluster)}` continues."
+        )
     return _show_result(session, change, result)
 
 

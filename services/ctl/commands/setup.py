@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shlex
 import socket
 import sys
 import time
@@ -21,7 +20,7 @@ from cryptography import x509
 from primacy.consensus.v1 import consensus_pb2, primary_pb2, registry_pb2, state_pb2, state_pb2_grpc
 
 from services.ctl.agent_files import JoinedAgent, configured_data_dir, configured_servers, set_up_agent
-from services.ctl.arguments import names_instance, parse_endpoint, parse_span
+from services.ctl.arguments import parse_endpoint, parse_span
 from services.ctl.certificates import RoleOption, check_name, parse_grant
 from services.ctl.client import GET_STATUS, GROUP, PRIMARIES, REGISTRY, Api, CallFailed, Suite, leader_first, members
 from services.ctl.commands.database_host import AccountOptions, AgentOptions, AgentPlan, known_endpoints
@@ -57,7 +56,9 @@ from services.shared.runtime.security.certificates import AGENT, ROUTER, NodeKey
 from services.shared.runtime.security.enrollment import Invitation, authority_pin, secret_digest
 from services.shared.runtime.security.roles import CERTIFICATE_REFUSED
 from services.shared.runtime.security.trust import FIRST_MEMBER_ID
+from services.shared.topology.instance import why_invalid_alias
 from services.shared.topology.key import InstanceKey, host_fault
+from services.shared.wording import quoted
 
 _STATE: Final = Api(Service.CONSENSUS, state_pb2_grpc.StateServiceStub)
 _TARGET: Final = "primacy.target"
@@ -193,8 +194,8 @@ def init(
     repeated, it completes what is missing, and prints new tokens.
     """
     seeds = list(map(parse_endpoint, seed))
-    if names_instance(cluster):
-        raise CtlError(f"--cluster: {cluster} names a server; give a name such as shop", Exit.USAGE)
+    if problem := why_invalid_alias(cluster):
+        raise CtlError(f"--cluster: {cluster} {problem}", Exit.USAGE)
     if shared_backend == "-" and not (shared_backend := sys.stdin.readline().strip()):
         raise CtlError("--shared-backend: standard input has no URL", Exit.USAGE)
     with file_errors(), contextlib.ExitStack() as sessions:
@@ -239,7 +240,7 @@ def init(
     accounts_hint = [
         line(""),
         line("Create the MySQL accounts on the primary of each cluster:"),
-        line(f"  mysql --host PRIMARY --user root --password < {files.accounts_file}"),
+        line(f"  mysql --host PRIMARY --user root --password < {quoted(files.accounts_file)}"),
     ]
     lines = [
         line(strong(node.name), good(" is serving"), f" at {node.address_text}.")
@@ -449,7 +450,7 @@ def member_to_replace(
     for other, peer in others.items():
         if other != name and (other == new.name or peer.member.api_endpoint == new.api_endpoint):
             taken = "name" if other == new.name else "address"
-            remedy = f"if it is lost, add --replace {other}" if other in lost else f"take another --{taken}"
+            remedy = f"if it is lost, add --replace {quoted(other)}" if other in lost else f"take another --{taken}"
             raise CtlError(f"the node {other} has the same {taken}; {remedy}", Exit.REFUSED)
     return others[name].member if name in others else None
 
@@ -566,14 +567,12 @@ def login(
 
         variables["PRIMACY_NODES"] = ",".join(map(str, asyncio.run(nodes())))
         profile = directory / "env"
-        replace_file(
-            profile, "".join(f"export {key}={shlex.quote(text)}\n" for key, text in variables.items()).encode()
-        )
+        replace_file(profile, "".join(f"export {key}={quoted(text)}\n" for key, text in variables.items()).encode())
     lines = [
         line(
             good("Received"), " a certificate for ", strong(name), ". To use it, add this line to your shell's profile:"
         ),
-        line(f"  . {shlex.quote(str(profile))}"),
+        line(f"  . {quoted(str(profile))}"),
     ]
     output.show(lines, {"name": name, "variables": variables})
 

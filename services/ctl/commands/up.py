@@ -54,6 +54,7 @@ from services.shared.runtime.config.settings import load_settings
 from services.shared.runtime.config.values import CONFIG_VARIABLE, EXIT_CONFIG, config_path
 from services.shared.runtime.security.identification import local_users
 from services.shared.runtime.service import Serve, ServiceFailed
+from services.shared.wording import quoted
 
 
 class Policy(enum.StrEnum):
@@ -316,7 +317,7 @@ def _print_ready(suite: Suite, mode: str, output: Output[UpEvent]) -> None:
     lines = [
         line(good("all services listen"), "; Ctrl-C stops them"),
         line("web console:  ", strong(console)),
-        line("command line: ", strong(f"primacy status --nodes {nodes}")),
+        line("command line: ", strong(f"primacy status --nodes {quoted(nodes)}")),
         line("mode:         ", strong(mode), "" if mode == Policy.ACT else "; no failover, and no server is changed"),
     ]
     output.show(lines, {"event": "ready", "nodes": nodes, "console": console, "mode": mode})

@@ -26,7 +26,7 @@ from services.shared.runtime.rpc.requests import confirmed_of, words_from_reques
 from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.security.roles import Role
 from services.shared.topology.gtid import abbreviated
-from services.shared.topology.instance import is_endpoint
+from services.shared.topology.instance import why_invalid_alias
 
 CLUSTER_SERVICE_NAME: Final = "primacy.recovery.v1.ClusterService"
 _MAX_PAUSE: Final = timedelta(days=366)
@@ -120,7 +120,8 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         )
 
     async def UnsetStandby(self, request: pb.UnsetStandbyRequest, context: Any) -> pb.UnsetStandbyResponse:
-        owner, standby = _owner(fields_from_request(request)["owner"]), _name(request.standby, "standby")
+        owner = _owner(fields_from_request(request)["owner"])
+        standby = _stripped(words_from_request(request.standby, "standby", _MAX_NAME), "standby")
         alias = _name(request.alias or standby, "alias")
         outcome = await self._standbys.unset_standby(standby, alias, owner, dry_run=request.validate_only)
         return pb.UnsetStandbyResponse(declaration=_to_proto(outcome))
@@ -164,8 +165,8 @@ def _owner(given: str) -> str:
 
 def _name(text: str, field: str) -> str:
     name = _stripped(words_from_request(text, field, _MAX_NAME), field)
-    if is_endpoint(name):
-        raise InvalidField(field, "has the form of an endpoint, which would name a server, not the cluster")
+    if problem := why_invalid_alias(name):
+        raise InvalidField(field, problem)
     return name
 
 

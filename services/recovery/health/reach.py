@@ -22,6 +22,7 @@ from services.recovery.health.sentences import format_names
 from services.recovery.health.verdict import build_problem
 from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.wording import quoted
 
 NODE_CUT_OFF: Final = "node-cut-off"
 CONFIRM_AFTER_S: Final = 5.0
@@ -90,7 +91,7 @@ def report_cut_off(node: str, cut_off: CutOff, records: Mapping[str, ClusterReco
     evidence = f"{node} cannot be leader: it cannot probe any server{of_clusters}, although {cut_off.peer} can"
     advice = (
         f"see the log of the discovery service on {node}, and check its firewall, DNS and password; "
-        f"if it should only vote, run `primacy node update {node} --preference 0`"
+        f"if it should only vote, run `primacy node update {quoted(node)} --preference 0`"
     )
     return build_problem(Condition.TYPE_MONITORED, NODE_CUT_OFF, evidence, advice)
 

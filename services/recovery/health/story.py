@@ -14,7 +14,6 @@ from the cluster record and the journal. It leaves out IDs, timestamps and codes
 from __future__ import annotations
 
 import math
-import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -74,6 +73,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import Role
+from services.shared.wording import quoted
 
 _PROMOTION_SHOWN_FOR: Final = timedelta(days=1)
 """How long a promotion is part of the summary."""
@@ -757,7 +757,7 @@ def _put_login_first(advice: Advice, refusal: Condition, facts: ClusterFacts) ->
     """
     server = facts.cluster.snapshot.at(InstanceKey.parse(refusal.instance))
     is_second_writer = server is not None and server.writable and facts.cluster.role_of(server.key) is not Role.PRIMARY
-    remedy, server_argument = advice_from_proto(refusal.advice).steps, shlex.quote(refusal.instance)
+    remedy, server_argument = advice_from_proto(refusal.advice).steps, quoted(refusal.instance)
 
     def needs_login(option: Option) -> bool:
         commands = (step.command.split() for step in option.steps if isinstance(step, Request))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import enum
 import json
-import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -12,6 +11,7 @@ from typing import Final
 
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.wording import quoted
 
 
 class Cost(enum.IntEnum):
@@ -37,7 +37,7 @@ class Request:
     @classmethod
     def of(cls, method: str, fields: Mapping[str, object], *words: object) -> Request:
         """Return the call of a method with these fields, without empty texts, and the command of these words."""
-        return cls(method, json.dumps(_as_json(fields)), shlex.join(map(str, words)))
+        return cls(method, json.dumps(_as_json(fields)), " ".join(map(quoted, words)))
 
     def that(self, effect: str = "", *, gives_up: str = "", cost: Cost | None = None) -> Request:
         """Return the same call with what it does, and what it gives up: data, unless `cost` says otherwise."""

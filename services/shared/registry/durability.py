@@ -18,7 +18,7 @@ AFTER_SYNC: Final = "AFTER_SYNC"
 
 def is_remote(replica: Instance, primary: Instance) -> bool:
     """Return whether a replica has a known site that is not that of a primary."""
-    return replica.data_center not in ("", primary.data_center)
+    return replica.data_center.casefold() not in ("", primary.data_center.casefold())
 
 
 def may_acknowledge(replica: Instance) -> bool:

@@ -237,6 +237,12 @@ def end_of(span: pb.Downtime) -> datetime:
     return span.end_time.ToDatetime(UTC)
 
 
+def why_site_is_misspelt(site: str, others: Iterable[str]) -> str:
+    """Return a refusal if a site differs from another one only in case; "" if it does not."""
+    twins = sorted(other for other in others if other != site and other.casefold() == site.casefold())
+    return f"{site} differs only in case from the site {twins[0]}; use one spelling" if twins else ""
+
+
 def moment(time: datetime, pattern: str = "%Y-%m-%d %H:%M:%S") -> str:
     """Return a time of the steady clock as part of a sentence, in wall-clock time."""
     return f"{to_wall(time):{pattern}} UTC"

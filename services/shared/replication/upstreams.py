@@ -6,7 +6,6 @@ a source for all rules, and the server from which it imports is neither probed n
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import astuple
 
@@ -16,6 +15,7 @@ from services.shared.topology.gtid import GtidSet, MariadbGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.value import altered
+from services.shared.wording import quoted
 
 
 def separated(server: Instance, is_upstream: Callable[[ReplicationChannel], bool]) -> Instance:
@@ -89,7 +89,7 @@ def described(channel: ReplicationChannel) -> str:
 
 def channel_option(name: str) -> str:
     """Return what follows the argument of a command to select a channel."""
-    return f" --channel {shlex.quote(name)}" if name else ""
+    return f" --channel {quoted(name)}" if name else ""
 
 
 def why_immovable(channel: ReplicationChannel, server: Instance, members: Sequence[Instance]) -> str:

@@ -584,6 +584,15 @@ def is_endpoint(alias: str) -> bool:
     return endpoint_in(alias) is not None
 
 
+def why_invalid_alias(alias: str) -> str:
+    """Return why commands could not address a cluster by a name; "" if they can."""
+    if is_endpoint(alias):
+        return "has the form of an endpoint, which would name a server, not the cluster"
+    if alias == "fleet":
+        return "stands for all clusters in `primacy policy set`; choose another name"
+    return "must not begin with `-` or contain a comma" if alias.startswith("-") or "," in alias else ""
+
+
 def cluster_of_member(name: str, instances: Mapping[InstanceKey, Instance]) -> str:
     """Return the cluster of the server at `host:port`; empty for an unknown server or any other text.
 

@@ -170,6 +170,10 @@ async def test_repeated_request_id_changes_nothing(ask: Ask) -> None:
         pytest.param("policy set fleet --reason x --promotion-ignore-hosts [", id="policy-invalid-pattern"),
         pytest.param("policy set fleet --reason x", id="policy-says-nothing"),
         pytest.param("policy set fleet --reason x --loss bounded", id="policy-contradicts-itself"),
+        pytest.param("policy set fleet --reason x --promotion-ignore-hosts 10.1.%", id="policy-futile-pattern"),
+        pytest.param("policy set fleet --reason x --promotion-ignore-hosts=", id="policy-empty-pattern"),
+        pytest.param(f"cluster name set {CLUSTER} fleet", id="name-of-the-fleet"),
+        pytest.param(f"cluster name set {CLUSTER} a,b", id="name-is-a-list"),
         pytest.param("server tag set db1:3306 Rack", id="bad-name"),
         pytest.param("setting set recoveries maybe --reason x", id="bad-value"),
         pytest.param("setting set recoverys off --reason x", id="no-such-setting"),
@@ -183,6 +187,24 @@ async def test_mistakes_exit_with_2(ask: Ask, line: str) -> None:
 async def test_empty_lists_say_so(ask: Ask) -> None:
     for noun in ("server rule", "server pool", "policy"):
         assert len((await ask(f"{noun} list")).splitlines()) == 1
+
+
+async def test_site_has_one_spelling(ask: Ask) -> None:
+    await ask("server site set db1:3306 East")
+    await ask("server site set db1:3306 east")
+    assert "differs only in case from the site east" in await ask("server site set db2:3306 East", code=2)
+    await ask("server site set db2:3306 East --force")
+    for server in ("db1:3306", "db2:3306"):
+        await ask(f"server site delete {server}")
+
+
+async def test_policy_takes_values_as_people_type_them(ask: Ask) -> None:
+    options = "--degrade-after 0 --block-period 1h30m --max-log-size 50.0~GiB --promotion-ignore-hosts DB2,db3:3306"
+    await ask(f"policy set {CLUSTER} --reason x {options} --plan")
+    policy = await as_json(ask, f"policy set {CLUSTER} --reason x {options}")
+    assert (policy["degrade_after"], policy["block_period"]) == ("0s", "5400s")
+    assert (int(policy["max_log_size"]), policy["promotion_ignore_hosts"]) == (50 << 30, ["DB2", "db3:3306"])
+    await ask(f"policy delete {CLUSTER}")
 
 
 async def test_name_set_keeps_the_domain_unless_it_is_given(ask: Ask) -> None:

@@ -38,6 +38,7 @@ from services.shared.mysql.privileges import (
     missing_privileges,
 )
 from services.shared.mysql.read_only import exempting_privilege, is_set_by_hand
+from services.shared.registry.items import why_site_is_misspelt
 from services.shared.topology.server import Flavor
 from services.shared.wording import and_more
 
@@ -161,10 +162,11 @@ def _alone(subject: Subject) -> Verdict:
 
 def _site(subject: Subject) -> Verdict:
     sites = sorted({server.instance.data_center for server in subject.cluster.servers} - {""})
-    if subject.instance.data_center or not sites:
+    misspelt = why_site_is_misspelt(subject.instance.data_center, sites)
+    if (subject.instance.data_center and not misspelt) or not sites:
         return None
     return Fault(
-        f"it has no site; other members are in {', '.join(sites)}",
+        misspelt or f"it has no site; other members are in {', '.join(sites)}",
         remedy=f"`primacy server site set {subject.instance.key} SITE`",
     )
 

@@ -44,7 +44,7 @@ function report({ advice = [], undecided = [], unread = [], read = [], checkCoun
       'p',
       { class: 'story' },
       `${plural(checks, 'check')} on ${plural(read.length, 'server')}: ${count('critical')} would break a failover, and ${count('warning')} could lose data or delay it.`,
-      (fixes || optionFile) && prose(` \`primacy preflight ${alias} --apply\` corrects the settings.`),
+      (fixes || optionFile) && prose(` \`primacy preflight ${/^\w[\w.:-]*$/.test(alias) ? alias : id} --apply\` corrects the settings.`),
     ),
     h(
       'section',

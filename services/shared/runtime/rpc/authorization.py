@@ -34,6 +34,7 @@ from services.shared.runtime.security.callers import (
 from services.shared.runtime.security.identification import UNKNOWN, address_of, identity_of_caller, service_user
 from services.shared.runtime.security.roles import REQUIRED, Role, is_public, role_of_callers
 from services.shared.runtime.security.trust import CertificateRefused, TrustOutdated
+from services.shared.wording import quoted
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -60,9 +61,10 @@ class RoleMissing(DomainError):
             return "the kernel reports no user for this connection; connect to the port of the service itself"
         if self.required == Role.NODE.word:
             return "only the certificate of a node has it"
-        cure = f"use a token, or ask an admin to run `primacy access role set {self.caller} {self.required}`"
+        role = quoted(self.required)
+        cure = f"use a token, or ask an admin to run `primacy access role set {quoted(self.caller)} {role}`"
         if self.caller.startswith("token:"):
-            return f"use a token of `primacy access token create NAME --role {self.required}`"
+            return f"use a token of `primacy access token create NAME --role {role}`"
         return f"run it as their user (sudo -u {service_user()}), {cure}" if self.caller.startswith("unix:") else cure
 
 

@@ -15,6 +15,7 @@ from services.analysis.core.checks.preflight import RULES, report
 from services.analysis.core.view import ClusterContext, ClusterView
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.inspection import LOCK_INSTRUMENT, queries
+from services.shared.registry.durability import is_remote
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters, ThreadState
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Instance
@@ -787,6 +788,12 @@ def test_binary_log_inside_innodb_is_named_and_needs_no_sync_binlog() -> None:
 def test_server_without_a_site_is_named_if_others_have_one() -> None:
     report = looked_at(MY, {P: instance(data_center="dc1"), R2: instance(data_center="dc2")})
     assert said(report, "site") == [("r1", WARNING, ())]
+
+
+def test_sites_that_differ_only_in_case_are_named_and_not_remote() -> None:
+    sites = {P: instance(data_center="east"), R1: instance(data_center="East"), R2: instance(data_center="west")}
+    assert sorted(said(looked_at(MY, sites), "site")) == [("p", WARNING, ()), ("r1", WARNING, ())]
+    assert not is_remote(Instance(R1, data_center="East"), Instance(P, data_center="east"))
 
 
 def test_notes_and_ordered_changes_are_not_applied() -> None:

@@ -101,7 +101,7 @@ def check_location(replica: Instance, failed: Instance, policy: Policy) -> Refus
 
 
 def is_same_site(site: str, other_site: str) -> bool:
-    return bool(site) and site == other_site
+    return bool(site) and site.casefold() == other_site.casefold()
 
 
 def _check_lag(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:
