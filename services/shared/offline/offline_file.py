@@ -28,6 +28,7 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import registry_pb2
 
 from services.shared.offline.snapshot_file import SnapshotFile, Spellings, read_snapshot
+from services.shared.runtime.config import values
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.snapshot import TopologySnapshot
@@ -177,7 +178,7 @@ def _times(reading: Reading) -> Iterator[datetime]:
 
 def read_text(name: str) -> str:
     """Return the text of a file (`-` = standard input); may raise `OSError` or `UnicodeDecodeError`."""
-    return sys.stdin.read() if name == "-" else Path(name).read_text(encoding="utf-8-sig")
+    return sys.stdin.read().removeprefix("\ufeff") if name == "-" else values.read_text(Path(name))
 
 
 def problem_of(error: Exception) -> str:
