@@ -228,7 +228,8 @@ def _lookaheads(source: _Source) -> Iterator[str]:
     """Yield each pattern with a name for its first group, such that it matches independently of the others."""
     for key, name in _PATTERNS.items():
         if pattern := source.take(key, str):
-            named = re.sub(r"(?<![\\\[])\((\?P<\w+>|(?!\?))", f"(?P<{name}>", as_python_regex(pattern), count=1)
+            pattern = as_python_regex(pattern).removeprefix("(?i)")  # `host_pattern` ignores case anyway.
+            named = re.sub(r"(?<![\\\[])\((\?P<\w+>|(?!\?))", f"(?P<{name}>", pattern, count=1)
             lookahead = f"(?=(?:.*?(?:{named}))?)"
             try:
                 is_usable = re.compile(lookahead).groupindex == {name: 1}

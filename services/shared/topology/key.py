@@ -119,8 +119,8 @@ def parse_endpoint(text: str, default_port: int | None = None, ports: range = ra
     Args:
         default_port: The port of a host alone; None = a port is required.
     """
-    if "@" in text:  # Not quoted, because it may have a password.
-        raise ValueError("is not host:port: it must have no user or password")
+    if "@" in text or "://" in text:  # Not quoted, because it may have a password.
+        raise ValueError("the value is not host:port: it must have no scheme, user or password")
     host, port = split_endpoint(text.strip(), str(default_port or ""))
     if host_fault(host):
         raise ValueError(f"{text!r} is not host:port")

@@ -88,6 +88,11 @@ def test_ignored_instances_are_matched_like_all_hosts(pattern: str, tmp_path: Pa
     assert [bool(ignored.why_ignored(InstanceKey(host, 3306))) for host in ("db2", "web")] == [True, False]
 
 
+def test_accounts_ignore_case_only_on_request(tmp_path: Path) -> None:
+    patterns = filters(discovery(tmp_path, 'ignore_accounts = "^cdc, ^(?i)cdc"'), None).accounts
+    assert [bool(re.search(pattern, "CDC")) for pattern in patterns] == [False, True]
+
+
 def test_host_pattern_ignores_case(tmp_path: Path) -> None:
     labels = classifiers(discovery(tmp_path, "host_pattern = '^DB[0-9]-(?P<data_center>[[:alpha:]]+)'"))
     assert labels.match_host_pattern(InstanceKey("db1-east", 3306)).data_center == "east"
@@ -100,7 +105,9 @@ def test_commas_separate_the_lists_of_recovery(tmp_path: Path) -> None:
     assert [hostgroups.cluster for hostgroups in settings.proxysql_hostgroups] == ["shop", "blog"]
 
 
-@pytest.mark.parametrize("url", ["mysql://admin:hunter2@p1:6032", "admin:hunter2@p1:6032", "admin:hunter2,x@p1:6032"])
+@pytest.mark.parametrize(
+    "url", ["mysql://admin:hunter2@p1:6032", "admin:hunter2,x@p1", "mysql://p1:6032?password=hunter2"]
+)
 @pytest.mark.parametrize("command", ["check", "show"])
 def test_password_in_an_endpoint_is_refused_and_not_repeated(url: str, command: str, tmp_path: Path, capsys) -> None:
     file = written(tmp_path, f'recovery.proxysql_servers = ["{url}"]')["PRIMACY_CONFIG"]

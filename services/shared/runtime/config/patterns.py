@@ -22,10 +22,11 @@ _SYNTAX: Final = re.compile(r"""\[[^]"]*\]|\{[\d,]*\}|\(\?<?=""")
 
 
 def as_python_regex(text: str) -> str:
-    """Return a regular expression of Go or grep, such as `[[:alnum:]]+`, in Python's syntax, without the flag `i`."""
+    """Return a regular expression of Go or grep, such as `[[:alnum:]]+`, in Python's syntax."""
     text = re.sub(r"\\Q(.*?)(?:\\E|$)", lambda quotation: re.escape(quotation[1]), text)
     text = re.sub(r"\[:(\w+):\]", lambda name: _POSIX_CLASSES.get(name[1], name[0]), text)
-    return re.sub(r"\(\?<(?=\w)", "(?P<", text).replace(r"\z", r"\Z").replace("(?i)", "")
+    text = "(?i)" * ("(?i)" in text) + text.replace("(?i)", "")  # Python allows it only at the start.
+    return re.sub(r"\(\?<(?=\w)", "(?P<", text).replace(r"\z", r"\Z")
 
 
 def compile_host_regex(text: str) -> re.Pattern[str]:
