@@ -26,3 +26,6 @@ async def test_servers_in_a_list_with_commas_are_not_promoted(lab: Lab, tmp_path
         p.kill()
 
         assert (await ended_recovery(suite, p)).successor == r3.endpoint
+        done = await primacy("policy", "set", "fleet", f"--promotion-ignore-hosts={listed},db9", "--reason=x", nodes)
+        assert f"{r2.endpoint} excludes {r2.endpoint}" in done.out, done.err
+        assert "db9 matches no known server" in done.out

@@ -6,16 +6,18 @@ import enum
 import inspect
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
 from typing import Annotated, Any, Final, TypedDict, get_args, get_type_hints
 
 import typer
 from primacy.advice.v1.impact_pb2 import Impact
 from primacy.consensus.v1 import registry_pb2 as pb
+from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
 from services.ctl.arguments import FullPlanOption, YesOption, names_instance, parse_endpoint, parse_optional_span
-from services.ctl.client import RECOVERY, REGISTRY
+from services.ctl.client import DISCOVERY, RECOVERY, REGISTRY
 from services.ctl.commands.registry.durability import (
     await_durability,
     durability_lines,
@@ -38,7 +40,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask
 from services.ctl.session import CommandSession, command, continues
-from services.ctl.text import line, wrapped
+from services.ctl.text import line, warn, wrapped
 from services.ctl.views.impact import impact_lines
 from services.ctl.views.registry import planned_policy_line, standing_lines, written_line
 from services.shared.registry.policy import (
@@ -51,7 +53,10 @@ from services.shared.registry.policy import (
     value_text,
     values_of,
 )
+from services.shared.runtime.config.patterns import matches_host
 from services.shared.runtime.config.values import parse_duration, parse_size
+from services.shared.topology.key import key_of
+from services.shared.wording import quoted
 
 ScopeArgument = Annotated[
     str, typer.Argument(metavar="SCOPE", help="fleet, a cluster (its name or id), or HOST:PORT for one server.")
@@ -169,6 +174,7 @@ async def set_policy(
         raise CtlError(f"{problem}; name the cluster as `primacy cluster primaries` lists it", Exit.USAGE)
     with suggesting_force():
         planned = await dry_run(session, REGISTRY.call(lambda stub: stub.SetPolicy, request))
+    await _show_excluded(session, request.policy)
     if "durability" in values:
         await _set_durability(session, request, scope, planned.impact, only_plan=plan, full=full, yes=yes)
     elif plan:
@@ -177,6 +183,20 @@ async def set_policy(
     else:
         session.show_progress(*impact_lines(planned.impact))
         await _store(session, request, scope, planned.impact, yes=yes)
+
+
+async def _show_excluded(session: CommandSession[PolicyOrPlan], policy: pb.Policy) -> None:
+    """List the servers that each of `promotion_ignore_hosts` matches. A policy can also be set without discovery."""
+    if not policy.promotion_ignore_hosts:
+        return
+    request = discovery_pb2.ListInstancesRequest(cluster=policy.cluster_id)
+    with suppress(CtlError):
+        servers = (await session.suite.all(DISCOVERY, lambda stub: stub.ListInstances, request)).instances
+        for pattern in policy.promotion_ignore_hosts:
+            matched = ", ".join(server.endpoint for server in servers if matches_host(pattern, key_of(server.endpoint)))
+            session.show_progress(
+                line(pattern, f" excludes {matched}" if matched else warn(" matches no known server"))
+            )
 
 
 async def _store(
@@ -228,7 +248,7 @@ async def _set_durability(
         if any(step.statements and option_file_lines(step) for step in plan.steps):
             session.show_progress(
                 line("Their option files take effect at a restart. To restart them now, one at a time:"),
-                line(f"  primacy roll {scope} -- ssh {{host}} sudo systemctl restart mariadb"),
+                line(f"  primacy roll {quoted(scope)} -- ssh {{host}} sudo systemctl restart mariadb"),
             )
 
 
