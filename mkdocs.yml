@@ -65,6 +65,7 @@ nav:
           - gRPC API: reference/api.md
           - reference/grpcurl.md
           - reference/http.md
+          - reference/api-limits.md
           - reference/hooks.md
           - reference/findings.md
           - reference/metrics.md

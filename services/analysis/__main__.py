@@ -18,7 +18,7 @@ from services.analysis.store import ChangelogStore
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.rpc.audit_trail import to_consensus
-from services.shared.runtime.rpc.grpc_client import open_channel, open_wide_channel
+from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.rpc.trust_source import TrustFollower
 from services.shared.runtime.service import Serve, run_alone
@@ -37,7 +37,6 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past, s
 
     ports = AnalysisPorts(
         open_channel=partial(open_channel, settings=settings),
-        open_wide_channel=partial(open_wide_channel, settings=settings),
         set_serving=lambda serving: server.set_all_serving(serving=serving),
         write_changelog=write,
         past=past,

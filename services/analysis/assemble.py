@@ -27,13 +27,11 @@ class AnalysisPorts:
     """The outside of analysis.
 
     Attributes:
-        open_wide_channel: Like `open_channel`, for hundreds of concurrent calls.
         write_changelog: Stores changes of findings.
         past: The content of that store at startup.
     """
 
     open_channel: OpenChannel
-    open_wide_channel: OpenChannel
     set_serving: SetServing
     write_changelog: Callable[[Unwritten], Awaitable[None]]
     past: Past
@@ -64,7 +62,7 @@ async def assemble(settings: AnalysisSettings, ports: AnalysisPorts) -> AsyncIte
     """Yield the service, which does not run yet; close its channels afterwards."""
     async with (
         # If a data centre fails, it lets hundreds of servers be read at the same time.
-        on_steady_clock(ports.open_wide_channel(settings.discovery_endpoint)) as discovery,
+        on_steady_clock(ports.open_channel(settings.discovery_endpoint)) as discovery,
         on_steady_clock(ports.open_channel(settings.consensus_endpoint)) as consensus,
         Peers(
             Service.ANALYSIS, steady_channels(ports.open_channel), settings.consensus_endpoint, settings.peers

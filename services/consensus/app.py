@@ -27,6 +27,9 @@ T = TypeVar("T")
 
 RETRY_SOON_MS: Final = 50
 
+_LEADERLESS_NS: Final = 2_000_000_000
+"""How long there may be no leader before a member reports NOT_SERVING: an election is not an outage."""
+
 
 @dataclass(frozen=True, slots=True)
 class MemberIdentity:
@@ -78,6 +81,7 @@ class ConsensusApp:
         self._unreached = unreached
         self.ended = ChangeSignal()
         self._beginning = 0
+        self._led_at = loop.read_clock()
 
     # Membership.
 
@@ -89,6 +93,14 @@ class ConsensusApp:
     def leader(self) -> RaftMember | None:
         """Return the current leader, if known."""
         return self.loop.view.configuration.find(self.loop.view.leadership.leader)
+
+    def is_serving(self) -> bool:
+        """Return whether this member can write, and leads or follows a leader. Call it at least once a second."""
+        status, now = self.loop.status(), self.loop.read_clock()
+        if self.leader() is not None:
+            self._led_at = now
+        is_led = now - self._led_at <= _LEADERLESS_NS
+        return self.loop.watch.health.usable and not status.quarantine and not status.removed and is_led
 
     @property
     def leads(self) -> bool:

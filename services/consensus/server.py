@@ -19,6 +19,7 @@ from services.shared.runtime.errors import EpochChanged, InvalidField, NoLeader,
 from services.shared.runtime.rpc.assembly import Api
 from services.shared.runtime.rpc.audit_trail import Send
 from services.shared.runtime.rpc.grpc_server import GrpcServer
+from services.shared.runtime.rpc.health_server import LEADER_HEALTH
 from services.shared.runtime.rpc.status import COMMON_ERRORS, ErrorRule, ErrorTable
 from services.shared.runtime.rpc.trust_source import TrustSource
 
@@ -84,11 +85,7 @@ ERRORS: Final[ErrorTable] = {
 }
 
 
-LEADER_HEALTH: Final = "primacy.leader"
-"""Health service name that reports SERVING on the member that leads with a valid lease and is ready."""
 _LOOK_S: Final = 0.5
-_LEADERLESS_NS: Final = 2_000_000_000
-"""How long there may be no leader before a member reports NOT_SERVING: an election is not an outage."""
 
 
 class ApiServer:
@@ -107,7 +104,6 @@ class ApiServer:
         self._settings = settings
         self._app = app
         self._stopping = False
-        self._led_at = app.loop.read_clock()
         self._server = GrpcServer(
             settings,
             api.domain,
@@ -134,7 +130,7 @@ class ApiServer:
         signal = self._app.loop.view.changed
         while True:
             count = signal.count
-            now = (False, False) if self._stopping else (self._serves(), self._leads())
+            now = (False, False) if self._stopping else (self._app.is_serving(), self._leads())
             if now != sent:
                 sent = now
                 await self._server.set_all_serving(serving=now[0])
@@ -154,15 +150,6 @@ class ApiServer:
     async def stop(self, grace_s: float) -> None:
         """Refuse new calls, and cancel running ones after the grace period."""
         await self._server.grpc.stop(grace_s)
-
-    def _serves(self) -> bool:
-        """Return whether this member can write, and leads or follows a leader."""
-        loop = self._app.loop
-        status, now = loop.status(), loop.read_clock()
-        if self._app.leader() is not None:
-            self._led_at = now
-        led = now - self._led_at <= _LEADERLESS_NS
-        return loop.watch.health.usable and not status.quarantine and not status.removed and led
 
     def _leads(self) -> bool:
         return self._app.loop.leads_with_lease() and self._app.loop.status().ready

@@ -32,6 +32,7 @@ from primacy.consensus.v1 import (
 from primacy.discovery.v1 import discovery_pb2_grpc
 from primacy.recovery.v1 import (
     cluster_pb2_grpc,
+    event_pb2_grpc,
     export_pb2_grpc,
     health_pb2,
     health_pb2_grpc,
@@ -81,6 +82,8 @@ class StreamCall(Generic[T]):
 
     service: Service
     open: Callable[[grpc.aio.Channel], grpc.aio.UnaryStreamCall[Any, T]]
+    is_quiet: bool = False
+    """It may be silent after its first message. Only the pings of the channel then detect a frozen node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +111,7 @@ DISCOVERY: Final = Api(Service.DISCOVERY, discovery_pb2_grpc.DiscoveryServiceStu
 ANALYSIS: Final = Api(Service.ANALYSIS, analysis_pb2_grpc.AnalysisServiceStub)
 RECOVERY: Final = Api(Service.RECOVERY, recovery_pb2_grpc.RecoveryServiceStub)
 HEALTH: Final = Api(Service.RECOVERY, health_pb2_grpc.HealthServiceStub)
+EVENTS: Final = Api(Service.RECOVERY, event_pb2_grpc.EventServiceStub)
 TOPOLOGY: Final = Api(Service.RECOVERY, topology_pb2_grpc.TopologyServiceStub)
 CLUSTERS: Final = Api(Service.RECOVERY, cluster_pb2_grpc.ClusterServiceStub)
 PLANNED_WORK: Final = Api(Service.RECOVERY, planned_work_pb2_grpc.PlannedWorkServiceStub)
@@ -516,10 +520,12 @@ class Suite:
         """Yield the messages of a stream from one endpoint, or raise `CallFailed`."""
         where = f"{stream.service.label} at {endpoint}"
         call = stream.open(self.channel(endpoint))
+        silence_s: float | None = self.timeout_s
         try:
             while True:
-                async with asyncio.timeout(self.timeout_s):
+                async with asyncio.timeout(silence_s):
                     message = await call.read()
+                silence_s = None if stream.is_quiet else silence_s
                 if message is grpc.aio.EOF:
                     return
                 yield cast(T, message)

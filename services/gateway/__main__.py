@@ -23,7 +23,7 @@ from services.gateway.rpc import Calls, public_methods
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.values import EXIT_CONFIG, config_path
-from services.shared.runtime.rpc.grpc_client import open_channel, open_wide_channel
+from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.rpc.grpc_server import UnsafeListener
 from services.shared.runtime.rpc.peers import Peers
 from services.shared.runtime.rpc.trust_source import TrustFollower, TrustSource
@@ -49,7 +49,7 @@ async def serving(settings: GatewaySettings, trust: TrustSource) -> AsyncIterato
         raise UnsafeListener(problem)
     listener = HttpListener(settings, settings.listen)
     async with AsyncExitStack() as stack:
-        ports = GatewayPorts(partial(open_channel, settings=settings), partial(open_wide_channel, settings=settings))
+        ports = GatewayPorts(partial(open_channel, settings=settings))
         service = await stack.enter_async_context(assemble(settings, ports))
         channels, routing = service.channels, service.routing
         authentication = Authentication(settings, listener.port, trust)

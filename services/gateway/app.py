@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final
 
 from google.protobuf import json_format
@@ -38,7 +39,7 @@ from services.gateway.rpc import Calls, Method, Rpcs, presented
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.rpc.call_limits import MAX_RUNNING
 from services.shared.runtime.security import enrollment
-from services.shared.runtime.security.callers import Caller, CallerCredentials
+from services.shared.runtime.security.callers import Caller, CallerCredentials, set_caller
 from services.shared.runtime.security.roles import Role
 from services.shared.runtime.system import in_thread
 
@@ -98,6 +99,8 @@ class Gateway:
 
     async def _answer(self, request: Request, scope: Scope, receive: Receive, send: Send) -> Response | None:
         """Return a response; None if one was sent."""
+        if refusal := scope["state"][CONNECTION].refusal:
+            return replace(_refused(request, 429, refusal), headers=((b"connection", b"close"),))
         if request.path == _HEALTH:  # Available to all callers, because it contains no data of the fleet.
             return await self._routing.answer(request)
         problem = problem_of(request, scheme=scope["scheme"], hosts=self._hosts, acts_on_get=acts(request.path))
@@ -117,6 +120,7 @@ class Gateway:
             return _refused(request, error.status, str(error))
         if request.path in self._methods:  # The service decides by the role.
             presented.set(shown)
+            set_caller(caller)
             reads_only = caller.role is Role.VIEWER and not caller.clusters
             body = await read_body(receive, MAX_OF_VIEWER if reads_only else MAX_BODY)
             if reads_only and not self._methods[request.path].streams:

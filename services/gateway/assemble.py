@@ -23,10 +23,9 @@ from services.shared.runtime.rpc.timestamps import on_steady_clock
 
 @dataclass(frozen=True, slots=True)
 class GatewayPorts:
-    """The outside of the routing; `open_wide_channel` returns a channel for hundreds of concurrent calls."""
+    """The outside of the routing."""
 
     open_channel: OpenChannel
-    open_wide_channel: OpenChannel
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +60,7 @@ async def assemble(settings: GatewaySettings, ports: GatewayPorts) -> AsyncItera
     }
     async with AsyncExitStack() as stack:
         channels = {
-            name: await stack.enter_async_context(ports.open_wide_channel(endpoint))
-            for name, endpoint in endpoints.items()
+            name: await stack.enter_async_context(ports.open_channel(endpoint)) for name, endpoint in endpoints.items()
         }
         directory = DirectoryFollower(channels["consensus"])
         voters = await stack.enter_async_context(Peers(Service.CONSENSUS, ports.open_channel, consensus_endpoint=""))

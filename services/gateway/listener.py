@@ -9,6 +9,7 @@ import socket
 import ssl
 import time
 from asyncio.sslproto import SSLProtocol
+from collections import Counter
 from collections.abc import Callable, Iterator
 from fnmatch import fnmatchcase
 from functools import partial
@@ -28,9 +29,10 @@ log = logging.getLogger(__name__)
 
 CONNECTION: Final = "connection"
 """Key of the `Connection` in the state of an ASGI scope."""
-_MAX_CONNECTIONS: Final = 4_096
-_MAX_OF_HOST: Final = 1_024
+MAX_CONNECTIONS: Final = 12_000
+MAX_OF_HOST: Final = 8_000
 """Maximum number of connections from one address, so that one client cannot take them all."""
+_BACKLOG: Final = 4_096
 _REQUEST_S: Final = 10.0
 """How long a client may take to send a request, with its body."""
 _STOP_GRACE_S: Final = 2
@@ -38,13 +40,15 @@ _LOOK_S: Final = 1.0
 """Minimum interval between two checks of the TLS files."""
 _ESTABLISHED: Final = 1  # linux/tcp_states.h
 SSLProtocol.max_size = 16 << 10
-"""Read buffer of each connection with TLS: asyncio would allocate 256 KB, and so 1 GB for all connections."""
+"""Read buffer of each connection with TLS: asyncio would allocate 256 KB, and so 3 GB for all connections."""
 
 
 class Connection:
     """The connection of a client: its addresses and certificate."""
 
-    def __init__(self, transport: asyncio.BaseTransport) -> None:
+    def __init__(self, transport: asyncio.BaseTransport, refusal: str) -> None:
+        self.refusal = refusal
+        """The limit that this connection exceeds; empty = its requests are served."""
         self._socket: socket.socket = transport.get_extra_info("socket")
         host, port = transport.get_extra_info("peername")[:2]
         self.client = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
@@ -68,18 +72,22 @@ class _Protocol(H11Protocol):
 
     _slow: asyncio.TimerHandle | None = None
 
-    def __init__(self, *arguments: Any, request_s: float, **others: Any) -> None:
+    def __init__(self, *arguments: Any, request_s: float, by_host: Counter[str], **others: Any) -> None:
         super().__init__(*arguments, **others)
+        self._by_host, self._host = by_host, ""
         self._request_s = request_s
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        self.app_state = {**self.app_state, CONNECTION: Connection(transport)}
         self._slow = self.loop.call_later(self._request_s, transport.abort)
-        host = self.client and self.client[0]
-        others: set[Any] = set(self.connections)
-        if sum(other.client is not None and other.client[0] == host for other in others) > _MAX_OF_HOST:
-            transport.abort()
+        self._host = self.client[0] if self.client else ""
+        self._by_host[self._host] += 1
+        refusal = ""
+        if self._by_host[self._host] > MAX_OF_HOST:
+            refusal = f"the limit of {MAX_OF_HOST} connections from {self._host} is reached; use another node"
+        elif len(self.connections) > MAX_CONNECTIONS:
+            refusal = f"the limit of {MAX_CONNECTIONS} connections is reached; use another node"
+        self.app_state = {**self.app_state, CONNECTION: Connection(transport, refusal)}
 
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
@@ -102,6 +110,9 @@ class _Protocol(H11Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._slow is not None:
             self._slow.cancel()
+        self._by_host[self._host] -= 1
+        if not self._by_host[self._host]:
+            del self._by_host[self._host]
         super().connection_lost(exc)
 
 
@@ -138,13 +149,13 @@ class HttpListener:
         host, _, port = host_port.rpartition(":")
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         address = socket.getaddrinfo(host.strip("[]"), int(port), family, socket.SOCK_STREAM)[0][4]
-        self._sockets = [socket.create_server(address, family=family, backlog=512)]
+        self._sockets = [socket.create_server(address, family=family, backlog=_BACKLOG)]
         self.port: int = self._sockets[0].getsockname()[1]
         # "All interfaces" means both IP versions, as for the other services: the name of a node may have either.
         if address[0] == "::" or (address[0] == "0.0.0.0" and not settings.bind):  # noqa: S104
             other_family = socket.AF_INET if family is socket.AF_INET6 else socket.AF_INET6
             with contextlib.suppress(OSError):  # The kernel may lack IPv6.
-                self._sockets.append(socket.create_server(("", self.port), family=other_family, backlog=512))
+                self._sockets.append(socket.create_server(("", self.port), family=other_family, backlog=_BACKLOG))
         # Connections inherit it. Headers and body are sent separately: without it, the body waits 40 ms for an
         # acknowledgement. asyncio sets it only for sockets that it makes itself.
         for listener in self._sockets:
@@ -157,14 +168,13 @@ class HttpListener:
         settings = self._settings
         config = uvicorn.Config(
             app,
-            http=partial(_Protocol, request_s=self._request_s),  # type: ignore[arg-type]
+            http=partial(_Protocol, request_s=self._request_s, by_host=Counter()),  # type: ignore[arg-type]
             ws="none",
             lifespan="off",
             log_config=None,
             access_log=False,
             proxy_headers=False,
             server_header=False,
-            limit_concurrency=_MAX_CONNECTIONS,
             timeout_graceful_shutdown=_STOP_GRACE_S,
             timeout_keep_alive=60,
             ssl_context_factory=(lambda _config, _default: tls_context(settings)) if settings.tls_enabled else None,

@@ -9,14 +9,17 @@ binary frames, which suits libraries; a request with plain JSON gets a line of J
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import json
 import logging
 import re
 from base64 import b64encode
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
+from contextlib import aclosing
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import lru_cache, partial
 from importlib import resources
 from typing import Any, Final
 
@@ -34,15 +37,21 @@ from protobuf.wkt import Any as WireAny
 from protobuf.wkt import Struct
 
 from services.gateway.http import JSON, MAX_BODY, Receive, Scope, Send, read_body, while_connected
+from services.shared.runtime.errors import DomainError
+from services.shared.runtime.rpc.call_limits import StreamBudget
 from services.shared.runtime.rpc.contract import LIST_CLUSTERS, process_of
-from services.shared.runtime.rpc.status import details_of
-from services.shared.runtime.security.callers import PRESENTED_CALLER, CallerCredentials
+from services.shared.runtime.rpc.shared_streams import SHARED_METHODS, OpenStream, SharedStreams
+from services.shared.runtime.rpc.status import details_of, rule_of, to_status
+from services.shared.runtime.security.callers import PRESENTED_CALLER, CallerCredentials, current_caller
 from services.shared.runtime.security.roles import REQUIRED, Role, is_public
 from services.shared.runtime.system import in_thread
 from services.shared.runtime.telemetry.trace_context import context_of, trace_metadata
 
 log = logging.getLogger(__name__)
 
+MAX_STREAMS_OF_CALLER: Final = 5_000
+MAX_STREAMS: Final = 6_000
+_SHORT: Final = 4 << 10
 _LONG: Final = 64 << 10
 """Responses beyond this size are converted in a thread: JSON of a megabyte takes half a second."""
 _PASSED_ON: Final = "primacy-forward"
@@ -85,7 +94,15 @@ class ServiceResponse:
     text: bytes = b""
 
     def as_json(self) -> bytes:
-        return self.text or message_json(self.kind.FromString(self.data))
+        return self.text or (_cached_json if len(self.data) <= _SHORT else _json)(self.kind, self.data)
+
+
+def _json(kind: type[Message], data: bytes) -> bytes:
+    return message_json(kind.FromString(data))
+
+
+_cached_json: Final[Callable[..., bytes]] = lru_cache(maxsize=256)(_json)
+"""Thousands of watchers may get the same message."""
 
 
 def message_json(message: Message) -> bytes:
@@ -137,6 +154,8 @@ class Calls:
         """Create the client with a channel to each service, by name, and the tracer for requests."""
         self._channels = channels
         self._tracer = tracer or NoOpTracer()
+        self._budget = StreamBudget(MAX_STREAMS_OF_CALLER, MAX_STREAMS)
+        self._shared = SharedStreams()
 
     async def single(
         self, method: Method, request: bytes, timeout_s: float | None = None, headers: Mapping[str, str] | None = None
@@ -161,14 +180,34 @@ class Calls:
         A slow client delays the stream, and the service ends it when there are too many unread messages.
         """
         make: Any = self._channels[method.service].unary_stream(method.path)
-        call = make(request, timeout=timeout_s, metadata=_metadata(headers or {}))
+        open_stream = partial(make, metadata=_metadata(headers or {}))
+        if method.path in SHARED_METHODS:
+            responses = self._shared.watch(method.path, request, replace(presented.get(), address=""), open_stream)
+        else:
+            responses = _read_all(open_stream, request)
+        deadline = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
         try:
-            async for response in call:
-                yield response
+            self._budget.admit(current_caller(), method.path)
+            async with aclosing(responses):
+                while True:
+                    async with asyncio.timeout_at(deadline):
+                        response = await anext(responses, None)
+                    if response is None:
+                        return
+                    yield response
+        except TimeoutError:
+            raise ConnectError(Code.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
         except Exception as error:  # noqa: BLE001  # It is logged.
             raise connect_error(error) from None
-        finally:
-            call.cancel()
+
+
+async def _read_all(open_stream: OpenStream, request: bytes) -> AsyncGenerator[bytes, None]:
+    call = open_stream(request)
+    try:
+        async for response in call:
+            yield response
+    finally:
+        call.cancel()
 
 
 def _metadata(headers: Mapping[str, str]) -> tuple[tuple[str, str | bytes], ...]:
@@ -197,6 +236,10 @@ class _Detail(ErrorDetail):
 
 def connect_error(error: Exception) -> ConnectError:
     """Return the error of a call for HTTP clients; the text of an unexpected error is only in the log."""
+    if isinstance(error, DomainError):
+        own = to_status(error, "gateway.primacy", {})
+        own_details = tuple(_Detail(detail.type_url, detail.value) for detail in own.details)
+        return ConnectError(Code(rule_of(error, {}).code.name.lower()), own.message, own_details)
     if not isinstance(error, grpc.aio.AioRpcError):
         log.error("request.failed", exc_info=error)
         return ConnectError(Code.INTERNAL, "internal error; the log of the gateway shows it")

@@ -191,7 +191,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
     ports = RecoveryPorts(
         open_channel=partial(open_channel, settings=settings),
         open_hook_channel=partial(open_hook_channel, settings),
-        set_serving=lambda serving: server.set_all_serving(serving=serving),
+        set_health=lambda name, serving: server.set_serving(name, serving=serving),
         add_audit_record=lambda record: server.audit_trail.add(record),
         open_executor=open_executor,
         logins=lambda node, keys: LoginChecks(node, reach(node.state, keys)),

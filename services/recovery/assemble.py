@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -18,6 +18,7 @@ from primacy.consensus.v1.state_pb2 import TrustState
 from primacy.recovery.v1 import (
     agent_pb2_grpc,
     cluster_pb2_grpc,
+    event_pb2_grpc,
     health_pb2_grpc,
     node_report_pb2_grpc,
     notification_pb2_grpc,
@@ -29,7 +30,13 @@ from primacy.recovery.v1 import (
 
 from services.recovery.api.agent_server import AgentRenewals, AgentServicer
 from services.recovery.api.cluster_server import CLUSTER_SERVICE_NAME, ClusterServicer
-from services.recovery.api.health_server import HEALTH_SERVICE_NAME, HealthServicer, cluster_list_handler
+from services.recovery.api.health_server import (
+    EVENT_SERVICE_NAME,
+    HEALTH_SERVICE_NAME,
+    EventServicer,
+    HealthServicer,
+    cluster_list_handler,
+)
 from services.recovery.api.planned_work_server import PLANNED_WORK_SERVICE_NAME, PlannedWorkServicer
 from services.recovery.api.proxysql_preview import preview
 from services.recovery.api.recovery_server import (
@@ -66,6 +73,7 @@ from services.recovery.controller.rebuild_hook import RebuildHookChecks
 from services.recovery.controller.rewinds import Rewinds
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.hooks import Hooks
+from services.recovery.health.events import EventLog
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.integrations.health_metrics import add_health_gauges
 from services.recovery.integrations.hooks.caller import HookCaller
@@ -109,8 +117,11 @@ from services.recovery.settings import RecoverySettings
 from services.shared.mysql.connect import KeyPins
 from services.shared.registry.policy import Policy
 from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
-from services.shared.runtime.rpc.assembly import Api, OpenChannel, SetServing
+from services.shared.runtime.errors import DependencyUnavailable
+from services.shared.runtime.rpc.assembly import Api, OpenChannel
+from services.shared.runtime.rpc.contract import process_of, public_services
 from services.shared.runtime.rpc.forwarding import ForwardInterceptor
+from services.shared.runtime.rpc.health_server import LEADER_HEALTH
 from services.shared.runtime.rpc.timestamps import ClockInterceptor, steady_channels
 from services.shared.runtime.system import new_uuid
 from services.shared.runtime.telemetry.providers import Telemetry
@@ -126,6 +137,7 @@ _SERVICES: Final = (
     NOTIFICATION_SERVICE_NAME,
     HEALTH_SERVICE_NAME,
     REPORT_SERVICE_NAME,
+    EVENT_SERVICE_NAME,
 )
 
 
@@ -134,6 +146,7 @@ class RecoveryPorts:
     """The outside of recovery. Hooks, targets, key-value stores and ProxySQL are contacted only if any are configured.
 
     Attributes:
+        set_health: Sets whether a name of `grpc.health.v1` is serving.
         add_audit_record: Queues a record for the audit log of the group.
         open_executor: Provides the executor for the lifetime of the service, from what the node knows and the pinned
             keys of servers.
@@ -152,7 +165,7 @@ class RecoveryPorts:
 
     open_channel: OpenChannel
     open_hook_channel: OpenChannel
-    set_serving: SetServing
+    set_health: Callable[[str, bool], Awaitable[None]]
     add_audit_record: Callable[[AuditRecord], None]
     open_executor: Callable[[NodeState, KeyPins], AbstractContextManager[Executor]]
     logins: Callable[[RecoveryNode, KeyPins], Logins]
@@ -321,6 +334,7 @@ class _Parts:
         self.hook_checks = RebuildHookChecks(self.node)
         recorder = load_recorder(ports.observations_file) if ports.observations_file else None
         self.health = HealthMonitor(self.app, self.group.view, utc_now, self.hook_checks.failures, recorder)
+        self.events = EventLog(state, self.health.clusters, lambda: self.health.fleet, lambda: self.feeds.has_quorum)
         add_health_gauges(meter, state, lambda: self.health.fleet, self.health.clusters.values)
         make_gauges(meter, lambda: self.stores.right, lambda: state.open_count, lambda: len(self.app.known_blocked))
 
@@ -386,6 +400,7 @@ class _Parts:
         cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(self.records, self.forgetting), server)
         agent_pb2_grpc.add_AgentServiceServicer_to_server(self.agents, server)
         health_pb2_grpc.add_HealthServiceServicer_to_server(health, server)
+        event_pb2_grpc.add_EventServiceServicer_to_server(EventServicer(self.events), server)
         server.add_generic_rpc_handlers([cluster_list_handler(self.health, self.monitoring.list_clusters)])
         node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(reports, server)
         notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server)
@@ -413,11 +428,12 @@ class _Parts:
                 apart(BinaryLogs(app).run),
                 apart(Drills(app, self.planned_work, self.health.clusters).run),
                 apart(self.verifier.run),
+                apart(self.events.run),
                 apart(self.hook_checks.run),
                 *([apart(partial(ports.keep_claims, node, self.keys, self._take_note))] if ports.keep_claims else ()),
                 *([apart(self.admission.run)] if self.admission else ()),
                 *([keep_saved(self.health.recorder, ports.observations_file)] if ports.observations_file else ()),
-                report_health(ports.set_serving, self.feeds, self.changed),
+                report_health(ports.set_health, self.feeds, self.state, self.changed),
                 self.feeds.run(),
             ):
                 tasks.create_task(part)
@@ -425,6 +441,7 @@ class _Parts:
     async def stop(self) -> None:
         await self.holder.release()
         self.health.end_watches()
+        self.events.end_watches(DependencyUnavailable("recovery", "it is stopping"))
         self.agents.end_streams()
 
 
@@ -468,11 +485,26 @@ async def apart(part: Callable[[], Awaitable[None]]) -> None:
             await asyncio.sleep(_AGAIN_S)
 
 
-async def report_health(set_serving: SetServing, feeds: Feeds, changed: asyncio.Event) -> None:
-    serving: bool | None = None
+async def report_health(
+    set_health: Callable[[str, bool], Awaitable[None]], feeds: Feeds, state: NodeState, changed: asyncio.Event
+) -> None:
+    """Keep the health of each service at this port up to date, including those that it relays."""
+    reported: Mapping[str, bool] = {}
     while True:
-        if feeds.serving is not serving:
-            serving = feeds.serving
-            await set_serving(serving)
+        down, works = feeds.services_down, feeds.serving and feeds.has_quorum
+        by_process = {
+            "discovery": "discovery" not in down,
+            "analysis": "analysis" not in down and "discovery" not in down,
+            "consensus": feeds.has_quorum,
+            "recovery": works,
+        }
+        # The verdict is served without a quorum, when it matters most.
+        others = {"": works, HEALTH_SERVICE_NAME: True, LEADER_HEALTH: state.leadership.local}
+        if (present := by_process | others) != reported:
+            reported = present
+            for name, is_serving in (
+                {name: by_process[process_of(name)] for name in public_services()} | others
+            ).items():
+                await set_health(name, is_serving)
         await changed.wait()
         changed.clear()

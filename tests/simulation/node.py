@@ -215,7 +215,7 @@ class Node:
             await service.run()
 
     async def _run_analysis(self, process: Process) -> None:
-        ports = analysis.AnalysisPorts(process.open_channel, process.open_channel, _ignore, _ignore, Past())
+        ports = analysis.AnalysisPorts(process.open_channel, _ignore, _ignore, Past())
         async with analysis.assemble(_settings(AnalysisSettings, self.site), ports) as service:
             process.serve(self.address.endpoint(Service.ANALYSIS), service.api)
             async with asyncio.TaskGroup() as tasks:
@@ -233,7 +233,7 @@ class Node:
         ports = recovery.RecoveryPorts(
             open_channel=process.open_channel,
             open_hook_channel=process.open_channel,
-            set_serving=_ignore,
+            set_health=_ignore,
             add_audit_record=lambda _: None,
             open_executor=lambda state, _: closing(
                 ModelExecutor(process, state, self._installation.witness, settings.connect_timeout)
@@ -254,7 +254,7 @@ class Node:
             await self.recovery.run()
 
     async def _run_gateway(self, process: Process) -> None:
-        ports = gateway.GatewayPorts(process.open_channel, process.open_channel)
+        ports = gateway.GatewayPorts(process.open_channel)
         async with gateway.assemble(_settings(GatewaySettings, self.site), ports) as service:
             self.routing = service.routing
             self._world.changed()
@@ -273,7 +273,7 @@ def _settings(kind: type[SettingsT], site: str, *, hook_points: tuple[str, ...] 
     return read_settings(kind, {}, values)
 
 
-async def _ignore(_: object) -> None:
+async def _ignore(*_: object) -> None:
     return None
 
 

@@ -67,6 +67,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
                 draining=loop.view.draining,
                 store_server_uuid=self._app.identity.store_server_uuid,
                 backend_server_uuid=status.backend.server_uuid if status.backend else "",
+                serving=self._app.is_serving(),
             )
             progress = not await loop.view.changed.wait_beyond(count, until_tick_s(PROGRESS_S))
 

@@ -21,6 +21,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.ctl.arguments import SinceOption, UntilOption, parse_endpoint, parse_period
 from services.ctl.client import ANALYSIS, AUDIT, HEALTH, RECOVERY, Suite, get_cluster_names, leader_first
+from services.ctl.commands.events import follow_events
 from services.ctl.commands.recoveries import follow, list_recoveries, may_be_id, outcome, whole_id
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import PAGE_SIZE, ListT, OutputFormat, PageT
@@ -217,6 +218,10 @@ async def history(
     ] = None,
     full: Annotated[bool, typer.Option("--full", help="With an id: show the policy, each gate and each step.")] = False,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Continue, and show each change of a recovery.")] = False,
+    following: Annotated[
+        bool,
+        typer.Option("--follow", "-f", help="Show recoveries, new primaries and changes of health as they happen."),
+    ] = False,
 ) -> Exit:
     """List recoveries and the calls in the audit log, newest first, or show one recovery.
 
@@ -229,7 +234,7 @@ async def history(
     if it failed. Exit code 4 if one kind of entries could not be read.
     """
     if may_be_id(subject):
-        return await _show_one(session, await whole_id(session.suite, subject), watch=watch, full=full)
+        return await _show_one(session, await whole_id(session.suite, subject), watch=watch or following, full=full)
     if subject and cluster:
         raise CtlError("name the cluster once", Exit.USAGE)
     is_screen = session.output is OutputFormat.TEXT and not (since or watch)
@@ -243,6 +248,10 @@ async def history(
     request = query.recoveries_request(recovery_filter, everything=everything)
     recoveries = recoveries or bool(recovery_filter.request.ListFields())
     calls = calls or bool(call_filter.request.ListFields())
+    if following:
+        if any((recoveries, calls, blocked, findings, instance, since, until, limit, watch)):
+            raise CtlError("--follow takes only a cluster", Exit.USAGE)
+        await follow_events(session, query.cluster)
     if watch:
         if calls or blocked or findings:
             raise CtlError("--watch shows only recoveries", Exit.USAGE)

@@ -8,7 +8,7 @@ from typing import TypedDict
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import audit_pb2
-from primacy.recovery.v1 import recovery_pb2
+from primacy.recovery.v1 import event_pb2, recovery_pb2
 
 from services.ctl.text import Line, dim, line
 from services.ctl.views.audit import audit_lines
@@ -23,6 +23,7 @@ class History(TypedDict, total=False):
     calls: Sequence[audit_pb2.AuditRecord]
     attempts: Sequence[recovery_pb2.Attempt]
     finding_changes: Sequence[analysis_pb2.FindingChange]
+    events: Sequence[event_pb2.Event]
 
 
 def history_lines(history: History, limit: int, cluster_names: Mapping[str, str]) -> list[Line]:

@@ -1,4 +1,4 @@
-"""The gRPC servicers that serve the verdict of this node."""
+"""The gRPC servicers that serve the verdict and the events of this node."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from typing import Any, Final
 import grpc
 from google.protobuf.field_mask_pb2 import FieldMask
 from primacy.discovery.v1.discovery_pb2 import ListClustersRequest, ListClustersResponse
-from primacy.recovery.v1 import health_pb2, health_pb2_grpc
+from primacy.recovery.v1 import event_pb2, event_pb2_grpc, health_pb2, health_pb2_grpc
 from primacy.topology.v1.topology_pb2 import Cluster
 
+from services.recovery.health.events import EventLog
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.verdict import format_present
 from services.recovery.messages import convert_requests
@@ -21,6 +22,7 @@ from services.shared.runtime.rpc.contract import LIST_CLUSTERS
 from services.shared.runtime.rpc.paging import MAX_PAGE_SIZE, page_of
 from services.shared.runtime.rpc.requests import words_from_request
 
+EVENT_SERVICE_NAME: Final = "primacy.recovery.v1.EventService"
 HEALTH_SERVICE_NAME: Final = "primacy.recovery.v1.HealthService"
 _BASIC_HEALTH: Final = FieldMask(paths=["cluster_id", "name", "primary", "verdict", "cause", "story"])
 
@@ -110,6 +112,20 @@ def _in_basic_view(cluster: health_pb2.ClusterHealth) -> health_pb2.ClusterHealt
     basic = health_pb2.ClusterHealth()
     _BASIC_HEALTH.MergeMessage(cluster, basic)
     return basic
+
+
+class EventServicer(event_pb2_grpc.EventServiceServicer):
+    """Streams events."""
+
+    def __init__(self, events: EventLog) -> None:
+        self._events = events
+
+    async def WatchEvents(
+        self, request: event_pb2.WatchEventsRequest, context: Any
+    ) -> AsyncIterator[event_pb2.WatchEventsResponse]:
+        async with aclosing(self._events.watch(request.cluster, request.resume_token)) as responses:
+            async for response in responses:
+                yield response
 
 
 def cluster_list_handler(

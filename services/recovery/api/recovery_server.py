@@ -75,6 +75,7 @@ ERRORS: Final[ErrorTable] = {
     EpochChanged: ErrorRule(grpc.StatusCode.ABORTED, "EPOCH_CHANGED"),
     ExportFailed: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "EXPORT_FAILED"),
     ExportUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "EXPORT_UNKNOWN"),
+    errors.EventsExpired: ErrorRule(grpc.StatusCode.OUT_OF_RANGE, "EVENTS_EXPIRED"),
     errors.RouterUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "ROUTER_UNKNOWN"),
     errors.NoActionableFinding: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_ACTIONABLE_FINDING"),
     errors.NoPromotionCandidate: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_PROMOTION_CANDIDATE", _refusals),

@@ -91,6 +91,7 @@ class Feeds:
         self._is_topology_partial = False
         self._alive: dict[str, bool] = {}
         """Whether the current call of a stream has received a message; without entry: not tried yet."""
+        self._has_quorum = False
         self._may_read = asyncio.Event()
         self._may_read.set()
         self._deferred_s = -math.inf
@@ -151,6 +152,11 @@ class Feeds:
     def serving(self) -> bool:
         """Whether recovery can work: it receives findings and the data of consensus."""
         return not self.services_down
+
+    @property
+    def has_quorum(self) -> bool:
+        """Whether consensus responds, and passes its own health check."""
+        return self._has_quorum and "consensus" not in self.services_down
 
     @property
     def services_down(self) -> list[str]:
@@ -221,6 +227,9 @@ class Feeds:
             asyncio.get_running_loop().call_later(_DEFER_S, self._may_read.set)
 
     def _take_leader(self, message: consensus_pb2.WatchLeaderResponse, first: bool) -> None:
+        if message.serving != self._has_quorum:
+            self._has_quorum = message.serving
+            self._changed()
         leadership = leadership_from_proto(message)
         if leadership != self._node_state.leadership or first:
             self._node_state.leadership = leadership
@@ -229,12 +238,14 @@ class Feeds:
             self._changed()
 
     def _take_records(self, message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
+        self._node_state.journal_index = message.revision
         self._node_state.remove_records(message.removed_recovery_ids)
         if first or message.changed:
             self._node_state.change_records(_readable(message.changed), first=first)
             self._changed()
 
     def _take_primaries(self, message: journal_pb2.WatchClustersResponse, first: bool) -> None:
+        self._node_state.directory_index = message.revision
         for record in message.restored:
             self._node_state.restored[record.primary.cluster_id] = primary_from_proto(record)
         if first or message.changed:

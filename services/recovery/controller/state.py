@@ -109,6 +109,9 @@ class NodeState:
     starts: dict[InstanceKey, Start] = field(default_factory=dict)
     """By MariaDB server, the last start that this node has observed."""
     problem_times: dict[str, datetime] = field(default_factory=dict)
+    journal_index: int = 0
+    directory_index: int = 0
+    """The log indexes up to which `records` and `primaries` are complete. A leader may know of later writes too."""
     publications: int = 0
     judgements: int = 0
     changed_times: dict[InstanceKey, datetime] = field(default_factory=dict)

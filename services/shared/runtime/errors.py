@@ -160,6 +160,17 @@ class WatcherTooSlow(DomainError):
 
 
 @dataclass
+class TooManyStreams(DomainError):
+    """A caller, or all callers together, have as many open streams as a port allows."""
+
+    holder: str
+    limit: int
+
+    def __str__(self) -> str:
+        return f"the limit of {self.limit} open streams for {self.holder} is reached; end some, or use another node"
+
+
+@dataclass
 class RevisionCompacted(DomainError):
     """The revision after which to resume has been deleted."""
 

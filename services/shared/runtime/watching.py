@@ -15,6 +15,7 @@ T = TypeVar("T")
 
 MAX_MERGED: Final = 100
 """How often the unread changes of a reader are merged while it reads nothing; then it is dropped."""
+_WOKEN_AT_ONCE: Final = 20
 
 
 class WatchEnded(Exception):
@@ -62,7 +63,7 @@ class Watcher(Generic[T]):
         self._ended = True
         self._wake.set()
 
-    async def next(self, within_s: float) -> T | None:
+    async def next(self, within_s: float | None) -> T | None:
         """Return the next change, None = none within `within_s` seconds; raise `WatcherTooSlow` or `WatchEnded`."""
         try:
             async with asyncio.timeout(within_s):
@@ -111,6 +112,13 @@ class Watchers(Generic[T]):
         """Queue a change for every reader, without waiting."""
         for watcher in self._watchers:
             watcher.offer(change)
+
+    async def publish_gradually(self, change: T) -> None:
+        """Queue a change for every reader, and let other tasks run in between: 5,000 readers take half a second."""
+        for number, watcher in enumerate(tuple(self._watchers), 1):
+            watcher.offer(change)
+            if not number % _WOKEN_AT_ONCE:
+                await asyncio.sleep(0)
 
     def end(self) -> None:
         """End the streams of all present and future readers."""

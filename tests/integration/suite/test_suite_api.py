@@ -2,26 +2,38 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
+import os
+import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
 from google.protobuf.json_format import ParseDict
+from grpc_health.v1 import health_pb2 as grpc_health
+from grpc_health.v1 import health_pb2_grpc as grpc_health_grpc
 from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1.recovery_pb2 import RECOVERY_KIND_SWITCHOVER
 from primacy.topology.v1.topology_pb2 import Cluster
 
 from lab import Fleet, Lab
 from lab.eventually import eventually
+from lab.nodes.operator import Operator
 from lab.nodes.suite import Suite, SuiteNode
+from services.gateway import rpc
 from services.gateway.rpc import public_methods
 from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.process import raise_file_limit
+from services.shared.runtime.rpc.contract import public_services
 from services.shared.runtime.rpc.status import parse_error
 from tests.support.http import fetch
 
-pytestmark = [pytest.mark.timeout(300), pytest.mark.mysql]
+pytestmark = [pytest.mark.timeout(150), pytest.mark.mysql]
 
 _METHODS = {method.name: method for method in public_methods().values()}
 
@@ -32,6 +44,10 @@ def call(node: SuiteNode, name: str, **fields: Any) -> Any:
     make: Any = channel.unary_stream if method.streams else channel.unary_unary
     request = ParseDict(fields, method.request())
     return make(method.path, method.request.SerializeToString, method.response.FromString)(request)
+
+
+def http_port(node: SuiteNode) -> int:
+    return int(node.node.endpoint(Service.GATEWAY).rpartition(":")[2])
 
 
 async def refusal(response: Any) -> str:
@@ -88,7 +104,161 @@ async def test_cluster_is_called_by_its_name_and_listed_with_its_verdict(tmp_pat
 
         replica.kill()
         await await_verdict(node, health_pb2.VERDICT_WARNING, health_pb2.VERDICT_CRITICAL)
-        path, port = _METHODS["ListClusters"].path, int(node.node.endpoint(Service.GATEWAY).rpartition(":")[2])
-        (listed,) = (await fetch(port, path, {"min_verdict": "VERDICT_UNKNOWN"})).json["clusters"]
+        path = _METHODS["ListClusters"].path
+        (listed,) = (await fetch(http_port(node), path, {"min_verdict": "VERDICT_UNKNOWN"})).json["clusters"]
         assert (listed["alias"], listed["verdict"]) in (("shop", "VERDICT_WARNING"), ("shop", "VERDICT_CRITICAL"))
         assert replica.endpoint in listed["problem"]
+
+
+async def has_health(node: SuiteNode, serving: set[str]) -> bool:
+    """Assert which names are serving at the port of recovery, and that all others are known."""
+    stub: Any = grpc_health_grpc.HealthStub(node.channel(Service.RECOVERY))
+    for name in ("", *public_services()):
+        response = await stub.Check(grpc_health.HealthCheckRequest(service=name), wait_for_ready=True)
+        assert response.status == (response.SERVING if name in serving else response.NOT_SERVING), name
+    return True
+
+
+async def switchovers_since(node: SuiteNode, token: str) -> list[str]:
+    first = await call(node, "WatchEvents", cluster="shop", resume_token=token).read()
+    events = (event for event in first.events if event.recovery_kind == RECOVERY_KIND_SWITCHOVER)
+    return [event.event_id.rpartition("/")[2] for event in events]
+
+
+async def test_events_resume_on_any_node_and_health_checks_are_true(tmp_path: Path) -> None:
+    async with shop(tmp_path, nodes=3) as (fleet, suite):
+        (one, two, three), operator = suite.nodes, Operator(suite, fleet)
+        everything = {"", *public_services()}
+        await eventually(partial(has_health, one, everything), within=30)
+        await await_verdict(one, health_pb2.VERDICT_HEALTHY)
+        assert await refusal(call(one, "WatchEvents", cluster="shoq").read()) == "CLUSTER_UNKNOWN"
+        assert await refusal(call(one, "WatchEvents", resume_token="7").read()) == "INVALID_FIELD"
+        stream = call(one, "WatchEvents", cluster="shop")
+        first = await stream.read()
+        assert not first.events
+        stream.cancel()
+
+        nodes = ",".join(str(node.node) for node in suite.nodes)
+        follower = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "services.ctl", "history", "shop", "--follow", "--nodes", nodes),
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
+        )
+        lines: list[str] = []
+
+        async def await_line(text: str) -> None:
+            assert follower.stdout is not None
+            async with asyncio.timeout(60):
+                while not lines or text not in lines[-1]:
+                    lines.append((await follower.stdout.readline()).decode())
+                    assert lines[-1], lines
+
+        async def has_both_switchovers(node: SuiteNode) -> bool:
+            assert await switchovers_since(node, first.resume_token) == ["started", "ended"] * 2
+            return True
+
+        try:
+            await await_line("following the events of shop")
+            await operator.run("switchover shop --to {db2}")
+            await await_line(f"{fleet['db2'].endpoint} is the new primary")
+            await suite.caught_up()
+            await operator.run("switchover shop --to {db1}")
+            await await_line(f"{fleet['db1'].endpoint} is the new primary")
+            for node in (one, two):
+                await eventually(partial(has_both_switchovers, node), within=30)
+
+            two.kill()
+            stream = call(one, "WatchEvents", cluster="shop")
+            await stream.read()
+            three.kill()
+            with pytest.raises(grpc.aio.AioRpcError) as ended:
+                while await stream.read():
+                    pass
+            assert parse_error(ended.value).reason == "NO_LEADER"
+            without_quorum = {name for name in everything if ".discovery." in name or ".analysis." in name}
+            await has_health(one, {*without_quorum, "primacy.recovery.v1.HealthService"})
+
+            await await_line("trying again")
+            two.start()
+            await eventually(partial(has_health, two, everything), within=60)
+            await eventually(partial(has_both_switchovers, two), within=30, retry_on=grpc.aio.AioRpcError)
+            await await_line("following the events of shop")
+            assert sum("is the new primary" in line for line in lines) == 2
+        finally:
+            follower.kill()
+            await follower.wait()
+            print("".join(lines))
+
+
+async def watch_over_http(port: int, name: str, stack: AsyncExitStack) -> tuple[bytes, asyncio.StreamReader]:
+    """Open a stream about `shop`, and return the status line of the response."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    stack.callback(writer.close)
+    body = json.dumps({"cluster": "shop"})
+    head = f"POST {_METHODS[name].path} HTTP/1.1\r\nhost: 127.0.0.1:{port}\r\ncontent-length: {len(body)}"
+    writer.write(f"{head}\r\n\r\n{body}".encode())
+    return await reader.readline(), reader
+
+
+@pytest.mark.parametrize("name", ["WatchPrimary", "WatchEvents"])
+async def test_thousands_of_watchers_see_a_switchover(tmp_path: Path, name: str) -> None:
+    raise_file_limit()
+    async with shop(tmp_path) as (fleet, suite), AsyncExitStack() as stack:
+        node, successor = suite.node(1), fleet["db2"].endpoint
+        port, term = http_port(node), (await node.status()).term
+        await await_verdict(node, health_pb2.VERDICT_HEALTHY)
+        streams = [call(node, name, cluster="shop") for _ in range(1_000)]
+        for stream in streams:
+            stack.callback(stream.cancel)
+        await asyncio.gather(*(stream.read() for stream in streams))
+        readers = []
+        for _ in range(rpc.MAX_STREAMS_OF_CALLER // 250):
+            for status, reader in await asyncio.gather(*(watch_over_http(port, name, stack) for _ in range(250))):
+                assert b" 200 " in status
+                readers.append(reader)
+        assert len(readers) == 5_000
+
+        refused = await fetch(port, _METHODS[name].path, {"cluster": "shop"})
+        assert (refused.status, refused.json["error"]["details"][0]["debug"]["reason"]) == (429, "TOO_MANY_STREAMS")
+        assert "5000" in refused.json["error"]["message"]
+        assert (await fetch(port, _METHODS["GetPrimary"].path, {"cluster": "shop"})).status == 200
+        import time
+
+        def cpu():
+            return {
+                s.name: sum(map(int, open(f"/proc/{p.pid}/stat").read().split()[13:15]))
+                for s, p in node.processes.items()
+            }
+
+        before = cpu()
+        lat = []
+        for _ in range(20):
+            t0 = time.monotonic()
+            await fetch(port, _METHODS["GetPrimary"].path, {"cluster": "shop"})
+            lat.append(round(time.monotonic() - t0, 2))
+            await asyncio.sleep(0.25)
+        print("CPU", {k: v - before[k] for k, v in cpu().items()}, sum(lat) + 5, lat, os.getloadavg())
+
+        await Operator(suite, fleet).run("switchover shop --to {db2}", within_s=60)
+
+        async def await_successor(stream: Any) -> None:
+            while successor not in (
+                str(response := await stream.read())
+                if name == "WatchEvents"
+                else (response := await stream.read()).primary.endpoint
+            ):
+                assert name == "WatchEvents" or not response.changed
+            assert name == "WatchEvents" or response.changed
+
+        await asyncio.gather(*map(await_successor, streams))
+        field = "primary" if name == "WatchEvents" else "endpoint"
+        for reader in readers:
+            await reader.readuntil(f'"{field}": "{successor}"'.encode())
+        assert (await node.status()).term == term
+
+        await stack.aclose()
+
+        async def is_admitted() -> bool:
+            return b" 200 " in (await watch_over_http(port, name, stack))[0]
+
+        await eventually(is_admitted, within=30)

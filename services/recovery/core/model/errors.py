@@ -89,6 +89,14 @@ class DeclarationRefused(RequestRefused):
 
 
 @dataclass
+class EventsExpired(DomainError):
+    """This node no longer has all events after a resume token."""
+
+    def __str__(self) -> str:
+        return "some events since resume_token are no longer kept; watch without it, then call ListRecoveries"
+
+
+@dataclass
 class RouterUnknown(DomainError):
     """No gateway knows a router with this name."""
 

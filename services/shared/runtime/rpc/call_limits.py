@@ -3,6 +3,8 @@
 A service answers all calls in one event loop, and a leader that is late by 0.3 s loses its lease. A request of 2 MiB
 that consists of empty messages takes up to a second to decode. So requests are decoded after the role was checked, and
 only nodes may send long ones.
+
+A *watch* is a stream of responses that viewers may open. Watches have their own limits, and never starve calls.
 """
 
 from __future__ import annotations
@@ -18,10 +20,11 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from services.shared.runtime.clock import monotonic_s, wall_now
-from services.shared.runtime.errors import DomainError, InvalidField
+from services.shared.runtime.errors import DomainError, InvalidField, TooManyStreams
 from services.shared.runtime.logs import log_with
 from services.shared.runtime.rpc.connections import Connections
-from services.shared.runtime.rpc.interceptors import HandlerInterceptor, behaviour_name
+from services.shared.runtime.rpc.interceptors import HandlerInterceptor, at_end, behaviour_name
+from services.shared.runtime.rpc.shared_streams import SHARED_METHODS
 from services.shared.runtime.rpc.trust_source import TrustSource
 from services.shared.runtime.security.callers import Caller, CallerCredentials, current_caller
 from services.shared.runtime.security.identification import Identification, address_of, set_identity
@@ -34,11 +37,16 @@ MAX_REQUEST: Final = {Role.AGENT: 32 << 10, Role.VIEWER: 32 << 10, Role.OPERATOR
 MAX_RUNNING: Final = 4
 """Maximum number of calls of one viewer that run at the same time; further calls wait."""
 MAX_OPEN: Final = 128
-"""Maximum number of calls of one viewer that run or wait, including open streams."""
+"""Maximum number of calls of one viewer that run or wait, except watches."""
+MAX_STREAMS_OF_CALLER: Final = 2_000
+MAX_STREAMS: Final = 3_000
+"""Maximum number of open watches at a port. A caller may also open that many in a second."""
+_FLEET_STREAM: Final = 16
+"""A viewer's watch counts as that many unless its messages are small: one about a fleet may take megabytes."""
 _REQUEST_STREAM: Final = 8
 """A stream of requests counts as that many calls, because each may keep a long message that is not yet complete."""
 MAX_PER_S: Final = 500
-"""Maximum number of calls of one caller in a second, except nodes."""
+"""Maximum number of calls of one caller in a second, except nodes and watches."""
 _OF_NODES: Final = 50
 """A call that only nodes may make counts as that many for others: these calls must not wait."""
 REFUSED_S: Final = 10.0
@@ -59,6 +67,36 @@ class TooManyCalls(DomainError):
 
     def __str__(self) -> str:
         return f"{self.caller} has {MAX_OPEN} open calls, or made {MAX_PER_S} in a second; end some, or wait"
+
+
+class StreamBudget:
+    """Counts open watches."""
+
+    def __init__(self, of_caller: int = MAX_STREAMS_OF_CALLER, of_all: int = MAX_STREAMS) -> None:
+        self._of_caller, self._of_all = of_caller, of_all
+        self._open: Counter[str] = Counter()
+        self._total = 0
+
+    def admit(self, caller: Caller, method: str) -> None:
+        """Count a watch until the running task ends, or raise `TooManyStreams`."""
+        is_small = method in SHARED_METHODS or method.endswith(("/Watch", "/WatchLeader", "/WatchRecovery"))
+        weight = 1 if is_small or caller.role > Role.VIEWER else _FLEET_STREAM
+        if self._open[caller.name] + weight > self._of_caller:
+            raise TooManyStreams(caller.name, self._of_caller // weight)
+        if self._total + weight > self._of_all:
+            raise TooManyStreams("this port", self._of_all // weight)
+        self._count(caller.name, weight)
+        at_end(lambda: self._count(caller.name, -weight))
+
+    def _count(self, name: str, streams: int) -> None:
+        self._total += streams
+        self._open[name] += streams
+        if not self._open[name]:
+            del self._open[name]
+
+
+def _is_watch(method: str, handler: Any) -> bool:
+    return bool(handler.response_streaming and not handler.request_streaming and REQUIRED.get(method) is Role.VIEWER)
 
 
 class Arrivals:
@@ -88,10 +126,11 @@ class Arrivals:
         """
         behaviour = getattr(handler, behaviour_name(handler))
         weight = _OF_NODES if REQUIRED.get(method) is Role.NODE else 1
+        is_watch = _is_watch(method, handler)
 
         async def receive(context: Any, stream: Any = None) -> Any:
             try:
-                return await self._request(context, weight, stream)
+                return await self._request(context, weight, stream, is_watch=is_watch)
             except DomainError as error:
                 await refuse(error, context)
 
@@ -109,7 +148,7 @@ class Arrivals:
             )
         return grpc.stream_unary_rpc_method_handler(single, handler.request_deserializer, handler.response_serializer)
 
-    async def _request(self, context: Any, weight: int, stream: Any) -> Any:
+    async def _request(self, context: Any, weight: int, stream: Any, *, is_watch: bool) -> Any:
         """Return the request of a call; a stream of requests is returned as it is.
 
         Raises:
@@ -128,14 +167,18 @@ class Arrivals:
             sender = trust.sender_of(CallerCredentials(identity, address), wall_now())
         if sender is None or sender.role is Role.NODE:
             return _complete(await context.read()) if stream is None else stream
-        name = sender.name
-        if self._floods(name, weight):
+        name, max_per_s, max_waiting = sender.name, MAX_PER_S, MAX_OPEN
+        refusal: DomainError = TooManyCalls(name)
+        if is_watch:
+            refusal = TooManyStreams(name, MAX_STREAMS_OF_CALLER)
+            name, max_per_s, max_waiting = f"{name} (watches)", MAX_STREAMS, MAX_STREAMS
+        if self._floods(name, weight, max_per_s):
             self.connections.end(sender.address)
-            raise TooManyCalls(name)
+            raise refusal
         if stream is not None:
             return stream
-        if self._waiting[name] >= MAX_OPEN:
-            raise TooManyCalls(name)
+        if self._waiting[name] >= max_waiting:
+            raise refusal
         self._waiting[name] += 1
         try:
             async with self._turns[name], asyncio.timeout(ARRIVAL_S):
@@ -148,7 +191,7 @@ class Arrivals:
                 del self._waiting[name]
                 self._turns.pop(name, None)
 
-    def _floods(self, name: str, weight: int) -> bool:
+    def _floods(self, name: str, weight: int, max_per_s: int) -> bool:
         """Count a call, and return whether its caller has made too many in the last seconds."""
         now = monotonic_s()
         if now >= self._second_ends:
@@ -156,9 +199,9 @@ class Arrivals:
             self._arrived.clear()
             self._refused_until = {client: until for client, until in self._refused_until.items() if until > now}
         self._arrived[name] += weight
-        if self._arrived[name] > MAX_PER_S:
+        if self._arrived[name] > max_per_s:
             if name not in self._refused_until:
-                log.warning("caller.disconnected", extra={"caller": name, "calls_per_second": MAX_PER_S})
+                log.warning("caller.disconnected", extra={"caller": name, "calls_per_second": max_per_s})
             self._refused_until[name] = now + REFUSED_S
         return name in self._refused_until
 
@@ -173,6 +216,7 @@ class CallLimits(HandlerInterceptor):
     """Decodes requests, and limits the calls of viewers. Must follow the interceptor that identifies the caller."""
 
     def __init__(self) -> None:
+        self.streams = StreamBudget()
         self._open: Counter[str] = Counter()
         self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MAX_RUNNING))
 
@@ -182,7 +226,7 @@ class CallLimits(HandlerInterceptor):
 
         async def single(request: Any, context: Any) -> Any:
             caller = current_caller()
-            await self.admit(caller, streaming=False)
+            await self.admit(caller)
             return await behaviour(_decoded(request, decode, caller), context)
 
         async def streaming(request: Any, context: Any) -> AsyncIterator[Any]:
@@ -192,15 +236,18 @@ class CallLimits(HandlerInterceptor):
                 if handler.request_streaming
                 else _decoded(request, decode, caller)
             )
-            await self.admit(caller, streaming=True, weight=_REQUEST_STREAM if handler.request_streaming else 1)
+            if handler.request_streaming and caller.role <= Role.VIEWER:
+                self._count(caller, _REQUEST_STREAM)
+            elif _is_watch(method, handler) and caller.role is not Role.NODE:  # The services must always get theirs.
+                self.streams.admit(caller, method)
             async for response in behaviour(asked, context):
                 yield response
 
         wrapped = streaming if handler.response_streaming else single
         return handler._replace(request_deserializer=bytes, **{name: wrapped})
 
-    async def admit(self, caller: Caller, *, streaming: bool, weight: int = 1) -> None:
-        """Count a call of a viewer as `weight` calls, and wait until it may run. Streams and other roles do not wait.
+    async def admit(self, caller: Caller) -> None:
+        """Count a call of a viewer, and wait until it may run. Other roles do not wait.
 
         Its turn ends with its task: when the caller has received the response, which is in memory until then.
 
@@ -209,11 +256,10 @@ class CallLimits(HandlerInterceptor):
         """
         if caller.role > Role.VIEWER:
             return
-        self._count(caller, weight)
-        if not streaming:
-            turns = self._turns[caller.name]
-            await turns.acquire()
-            at_end(turns.release)
+        self._count(caller, 1)
+        turns = self._turns[caller.name]
+        await turns.acquire()
+        at_end(turns.release)
 
     def _count(self, caller: Caller, calls: int) -> None:
         """Count a call until its task ends; raise `TooManyCalls` if the viewer has too many."""
@@ -227,13 +273,6 @@ class CallLimits(HandlerInterceptor):
         if not self._open[name]:
             del self._open[name]
             self._turns.pop(name, None)
-
-
-def at_end(act: Callable[[], None]) -> None:
-    """Call a function when the running task ends."""
-    task = asyncio.current_task()
-    assert task is not None, "gRPC runs each call in a task"
-    task.add_done_callback(lambda _: act())
 
 
 def _decoded(data: bytes, decode: Callable[[bytes], Any] | None, caller: Caller) -> Any:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet, MethodDescriptorProto
 
-from services.shared.runtime.security.roles import INTERNAL_SERVICES, is_public
+from services.shared.runtime.security.roles import INTERNAL_SERVICES, REQUIRED, is_public
 
 LIST_CLUSTERS: Final = "/primacy.discovery.v1.DiscoveryService/ListClusters"
 """Recovery serves this method too, and adds the verdicts."""
@@ -47,6 +47,11 @@ def public_method_descriptors() -> Mapping[str, MethodDescriptorProto]:
         for method in service.method
     }
     return {path: method for path, method in methods.items() if is_public(path)}
+
+
+def public_services() -> list[str]:
+    """Return the full names of the public services."""
+    return sorted({path.split("/")[1] for path in REQUIRED if path.startswith("/primacy.") and is_public(path)})
 
 
 def process_of(name: str) -> str:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import codecs
 import errno
-import itertools
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager, nullcontext
@@ -56,8 +55,6 @@ log = logging.getLogger(__name__)
 
 _LOOK_S: Final = 1.0
 """Minimum interval between two checks of the files, or of the clock."""
-_CONNECTIONS: Final = 16
-"""Number of connections of a `WideChannel`."""
 _FIRST_PAUSE_S: Final = 0.05
 MAX_PAUSE_S: Final = 1.0
 """Pauses before a broken stream is reopened."""
@@ -98,13 +95,32 @@ def read_pem(file: Path) -> bytes:
     return content
 
 
-class _Channels(grpc.aio.Channel):
-    """Several channels to one server. Each call uses the channel that `_next` returns when it begins."""
+class RenewingChannel(grpc.aio.Channel):
+    """Opens a new channel when the files have changed; running calls continue on the old one."""
 
-    _channels: list[grpc.aio.Channel]
+    def __init__(self, files: Sequence[Path], open_one: Callable[[], grpc.aio.Channel]) -> None:
+        """Open the first channel; `open_one` reads the files of the certificate, or raises `OSError`."""
+        self._files = files
+        self._open_one = open_one
+        self._changed = self._changes()
+        self._channels = [open_one()]
+        self._look_at = monotonic_s() + _LOOK_S
+
+    def _changes(self) -> list[int]:
+        return [file.stat().st_mtime_ns for file in self._files]
 
     def _next(self) -> grpc.aio.Channel:
-        raise NotImplementedError
+        if monotonic_s() >= self._look_at:
+            self._look_at = monotonic_s() + _LOOK_S
+            try:
+                changed = self._changes()
+                if changed != self._changed:
+                    # The previous channel finishes its calls, and closes its connection once it is idle.
+                    self._channels.append(self._open_one())
+                    self._changed = changed
+            except OSError as error:
+                log.error("tls.unusable", extra={"file": str(error.filename), "problem": error.strerror})
+        return self._channels[-1]
 
     def _method(self, kind: str, *of_method: Any, **named: Any) -> Any:
         def call(*arguments: Any, **more: Any) -> Any:
@@ -149,46 +165,6 @@ class _Channels(grpc.aio.Channel):
     async def channel_ready(self) -> None:
         """Wait until the next connection is established."""
         await self._next().channel_ready()
-
-
-class RenewingChannel(_Channels):
-    """Opens a new channel when the files have changed; running calls continue on the old one."""
-
-    def __init__(self, files: Sequence[Path], open_one: Callable[[], grpc.aio.Channel]) -> None:
-        """Open the first channel; `open_one` reads the files of the certificate, or raises `OSError`."""
-        self._files = files
-        self._open_one = open_one
-        self._changed = self._changes()
-        self._channels = [open_one()]
-        self._look_at = monotonic_s() + _LOOK_S
-
-    def _changes(self) -> list[int]:
-        return [file.stat().st_mtime_ns for file in self._files]
-
-    def _next(self) -> grpc.aio.Channel:
-        if monotonic_s() >= self._look_at:
-            self._look_at = monotonic_s() + _LOOK_S
-            try:
-                changed = self._changes()
-                if changed != self._changed:
-                    # The previous channel finishes its calls, and closes its connection once it is idle.
-                    self._channels.append(self._open_one())
-                    self._changed = changed
-            except OSError as error:
-                log.error("tls.unusable", extra={"file": str(error.filename), "problem": error.strerror})
-        return self._channels[-1]
-
-
-class WideChannel(_Channels):
-    """Spreads calls over several connections, for a client that has more open calls than a server permits on one."""
-
-    def __init__(self, open_one: Callable[[], grpc.aio.Channel]) -> None:
-        """Create the channels; each one connects when it is first used."""
-        self._channels = [open_one() for _ in range(_CONNECTIONS)]
-        self._turns = itertools.cycle(self._channels)
-
-    def _next(self) -> grpc.aio.Channel:
-        return next(self._turns)
 
 
 ChannelOptions = Sequence[tuple[str, int | str]]
@@ -237,11 +213,6 @@ def open_pinned_channel(
 def open_tls_channel(endpoint: str, credentials: grpc.ChannelCredentials, options: ChannelOptions) -> grpc.aio.Channel:
     """Open a channel with other certificates than those of this process."""
     return grpc.aio.secure_channel(endpoint, credentials, options=(*connection_options(), *options))
-
-
-def open_wide_channel(endpoint: str, settings: TlsSettings) -> grpc.aio.Channel:
-    """Open a channel for hundreds of concurrent calls; see `open_channel`."""
-    return WideChannel(lambda: open_channel(endpoint, settings, (*_OPTIONS, ("grpc.use_local_subchannel_pool", 1))))
 
 
 def open_blocking_channel(endpoint: str, settings: TlsSettings) -> grpc.Channel:

@@ -31,7 +31,7 @@ from services.shared.runtime.rpc.contract import public_method_descriptors
 from services.shared.runtime.rpc.grpc_client import SERVER_PINGS, read_tls_files
 from services.shared.runtime.rpc.interceptors import HandlerInterceptor, behaviour_name
 from services.shared.runtime.rpc.reflection import add_reflection
-from services.shared.runtime.rpc.relay import Relay, TooManyStreams, WrongPort
+from services.shared.runtime.rpc.relay import Relay, WrongPort
 from services.shared.runtime.rpc.status import ErrorRule, ErrorTable, to_status
 from services.shared.runtime.rpc.trust_source import TrustSource
 from services.shared.runtime.security.identification import Identification
@@ -56,6 +56,7 @@ _MAX_ANSWER: Final = 64 << 20
 _MAX_REQUEST: Final = 2 << 20
 """The largest request is a command of consensus with 1 MiB of data. Each call takes several times its size in
 memory."""
+_MAX_OF_CONNECTION: Final = 8_192
 STOP_GRACE_S: Final = 5.0
 _REFUSALS: Final[ErrorTable] = {
     RoleMissing: ErrorRule(grpc.StatusCode.PERMISSION_DENIED, ROLE_MISSING),
@@ -65,16 +66,17 @@ _REFUSALS: Final[ErrorTable] = {
     CertificateRefused: ErrorRule(grpc.StatusCode.UNAUTHENTICATED, CERTIFICATE_REFUSED),
     TrustOutdated: ErrorRule(grpc.StatusCode.UNAVAILABLE, TRUST_OUTDATED),
     TooManyCalls: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOO_MANY_CALLS"),
-    TooManyStreams: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOO_MANY_STREAMS"),
     WrongPort: ErrorRule(grpc.StatusCode.UNIMPLEMENTED, "WRONG_PORT"),
 }
 _OPTIONS: Final = (
     ("grpc.so_reuseport", 0),  # A second process on the same port must fail instead of sharing it.
     ("grpc.max_receive_message_length", _MAX_REQUEST),
     ("grpc.max_send_message_length", _MAX_ANSWER),
-    # Per connection; further calls wait in the client. Thousands of calls that arrive at once on many connections delay
-    # all communication of the process, also with other servers, until a leader loses its lease.
-    ("grpc.max_concurrent_streams", 32),
+    # Per connection. Further calls would wait in the client without a reason, so this is above all limits that refuse.
+    ("grpc.max_concurrent_streams", _MAX_OF_CONNECTION),
+    # Otherwise gRPC cancels calls at random when more than 1,000 arrive at once.
+    ("grpc.server.max_pending_requests", _MAX_OF_CONNECTION),
+    ("grpc.server.max_pending_requests_hard_limit", _MAX_OF_CONNECTION),
     # Otherwise calls that have ended count until Python frees them, and a client within the limit gets REFUSED_STREAM.
     ("grpc.http.overload_protection", 0),
     # Otherwise gRPC takes 4 MiB of each stream before the service reads anything of it.
@@ -241,7 +243,8 @@ class GrpcServer:
         arrivals = Arrivals(self._identification, trust)
         self._connections = arrivals.connections
         public = any(path.split("/")[1] in services for path in public_method_descriptors())
-        self._relay = Relay(service if public else "", relay_to or {}, settings, trust, errors)
+        limits = CallLimits()
+        self._relay = Relay(service if public else "", relay_to or {}, settings, trust, errors, limits.streams)
         self.grpc: grpc.aio.Server = grpc.aio.server(
             interceptors=(
                 HandlerCache(arrivals, errors),
@@ -249,7 +252,7 @@ class GrpcServer:
                 AuditInterceptor(settings.node, self._audit, replaced),
                 errors,
                 AuthorizationInterceptor(trust),
-                CallLimits(),
+                limits,
                 ClusterLimits(discovery_endpoint, settings),
                 *interceptors,
             ),

@@ -12,6 +12,8 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from services.shared.runtime.errors import DomainError
 
 SERVICE_NAME: Final = "grpc.health.v1.Health"
+LEADER_HEALTH: Final = "primacy.leader"
+"""The name that is SERVING on the node that leads with a valid lease."""
 
 
 @dataclass

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -28,3 +29,10 @@ class HandlerInterceptor(grpc.aio.ServerInterceptor):
 def behaviour_name(handler: Any) -> str:
     """Return the attribute of a handler that answers its calls, such as `unary_stream`."""
     return f"{'stream' if handler.request_streaming else 'unary'}_{'stream' if handler.response_streaming else 'unary'}"
+
+
+def at_end(act: Callable[[], None]) -> None:
+    """Call a function when the running task ends."""
+    task = asyncio.current_task()
+    assert task is not None, "gRPC runs each call in a task"
+    task.add_done_callback(lambda _: act())

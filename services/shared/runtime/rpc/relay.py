@@ -1,6 +1,6 @@
 """Handles calls of public methods that another process of this node implements: relays them, or names the right port.
 
-A relay decides nothing and decodes nothing. It sends the credentials of the caller with the request, and the process
+A relay decides nothing. It sends the credentials of the caller with the request, and the process
 that implements the method checks the role and writes the audit record, as for a direct call. Methods for nodes are
 never relayed. Consensus must not relay: large responses of other processes would delay its heartbeats.
 """
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, NoReturn
 
 import grpc
@@ -18,18 +18,17 @@ from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.errors import DependencyUnavailable, DomainError
 from services.shared.runtime.rpc.authorization import credentials_of
-from services.shared.runtime.rpc.call_limits import CallLimits, at_end
-from services.shared.runtime.rpc.contract import process_of, public_method_descriptors
+from services.shared.runtime.rpc.call_limits import MAX_REQUEST, CallLimits, StreamBudget
+from services.shared.runtime.rpc.contract import process_of, public_method_descriptors, public_services
 from services.shared.runtime.rpc.forwarding import NEVER
-from services.shared.runtime.rpc.grpc_client import end_if_cancelled, open_wide_channel
-from services.shared.runtime.rpc.interceptors import HandlerInterceptor
+from services.shared.runtime.rpc.grpc_client import end_if_cancelled, open_channel
+from services.shared.runtime.rpc.interceptors import HandlerInterceptor, at_end
+from services.shared.runtime.rpc.shared_streams import SHARED_METHODS, SharedStreams
 from services.shared.runtime.rpc.status import parse_error, transport_message
 from services.shared.runtime.rpc.trust_source import TrustSource
-from services.shared.runtime.security.callers import PRESENTED_CALLER
+from services.shared.runtime.security.callers import PRESENTED_CALLER, Caller, CallerCredentials
 from services.shared.runtime.security.roles import REQUIRED, Role
 
-MAX_STREAMS: Final = 256
-"""Maximum number of relayed streams per process: half of what a wide channel carries before calls have to wait."""
 _PORT_ORDER: Final = ("discovery", "analysis", "recovery", "consensus")
 _PASSED_ON: Final = frozenset({NEVER[0], PRESENTED_CALLER, "traceparent", "tracestate"})
 """Metadata that is relayed. Other keys are dropped, because they would count as sent by a node."""
@@ -51,47 +50,55 @@ class WrongPort(DomainError):
         )
 
 
-@dataclass
-class TooManyStreams(DomainError):
-    """The relay carries its maximum number of streams to a process."""
-
-    service: str
-
-    def __str__(self) -> str:
-        return f"this port already relays {MAX_STREAMS} streams of {self.service}; connect to that service directly"
-
-
 class _Upstream:
     """Relays calls to one process."""
 
-    def __init__(self, process: str, endpoint: str, settings: ServiceSettings, trust: TrustSource) -> None:
+    def __init__(
+        self, process: str, endpoint: str, settings: ServiceSettings, trust: TrustSource, budget: StreamBudget
+    ) -> None:
         self._name = f"{process} at {endpoint}"
         self._trust = trust
-        # Streams stay open for months, and must not take the connections that other calls need.
-        self._call_channel: Any = open_wide_channel(endpoint, settings)
-        self._stream_channel: Any = open_wide_channel(endpoint, settings)
+        self._channel: Any = open_channel(endpoint, settings)
         self._streams: set[Any] = set()
+        self._shared = SharedStreams()
         # A response that a viewer does not read stays in the memory of the relay, so the limits apply here, too.
         self._limits = CallLimits()
+        self._budget = budget
 
     def handler(self, method: str) -> Any:
         async def single(request: bytes, context: Any) -> Any:
-            options = await self._admit(method, context, streaming=False)
+            credentials = credentials_of(context)
+            if REQUIRED[method] is Role.VIEWER:  # Other calls must reach the process that records them.
+                await self._limits.admit(self._caller_of(credentials))
+            metadata = _relayed_metadata(context, credentials)
             try:
-                return await self._call_channel.unary_unary(method)(request, **options)
+                return await self._channel.unary_unary(method)(
+                    request, timeout=context.time_remaining(), metadata=metadata
+                )
             except grpc.aio.AioRpcError as error:
                 await self._abort(error, context)
 
         async def stream(request: bytes, context: Any) -> AsyncIterator[bytes]:
-            options = await self._admit(method, context, streaming=True)
-            if len(self._streams) >= MAX_STREAMS:
-                raise TooManyStreams(self._name)
-            call = self._stream_channel.unary_stream(method)(request, **options)
-            self._streams.add(call)
-            # Not in `finally`: gRPC does not close a generator whose call is cancelled during a write.
-            at_end(lambda: self._end(call))
+            credentials = credentials_of(context)
+            self._budget.admit(self._caller_of(credentials), method)
+            metadata = _relayed_metadata(context, credentials)
+
+            def open_stream(data: bytes) -> Any:
+                call = self._channel.unary_stream(method)(data, metadata=metadata)
+                self._streams.add(call)
+                call.add_done_callback(self._streams.discard)
+                return call
+
+            if method in SHARED_METHODS and len(request) <= MAX_REQUEST[Role.VIEWER]:
+                on_behalf_of = tuple(value for key, value in metadata[:-1] if key == PRESENTED_CALLER)
+                identity = replace(credentials, address=""), on_behalf_of
+                responses = self._shared.watch(method, request, identity, open_stream)
+            else:
+                responses = call = open_stream(request)
+                # Not in `finally`: gRPC does not close a generator whose call is cancelled during a write.
+                at_end(call.cancel)
             try:
-                async for response in call:
+                async for response in responses:
                     yield response
             except grpc.aio.AioRpcError as error:
                 await self._abort(error, context)
@@ -103,19 +110,12 @@ class _Upstream:
             return grpc.unary_stream_rpc_method_handler(stream)
         return grpc.unary_unary_rpc_method_handler(single)
 
-    async def _admit(self, method: str, context: Any, *, streaming: bool) -> dict[str, Any]:
-        """Apply the limits of viewers, and return the timeout and the metadata for the relayed call."""
-        credentials = credentials_of(context)
-        if REQUIRED[method] is Role.VIEWER:  # Other calls must reach the process that records them.
-            trust, now = self._trust.trust(), wall_now()
-            try:
-                caller = trust.caller_of(credentials, now)
-            except DomainError:  # That process decides.
-                caller = trust.sender_of(credentials, now)
-            await self._limits.admit(caller, streaming=streaming)
-        metadata = [(key, value) for key, value in context.invocation_metadata() or () if key in _PASSED_ON]
-        metadata.append((PRESENTED_CALLER, credentials.serialise()))
-        return {"timeout": context.time_remaining(), "metadata": tuple(metadata)}
+    def _caller_of(self, credentials: CallerCredentials) -> Caller:
+        trust, now = self._trust.trust(), wall_now()
+        try:
+            return trust.caller_of(credentials, now)
+        except DomainError:  # The process that implements the method decides.
+            return trust.sender_of(credentials, now)
 
     async def _abort(self, error: grpc.aio.AioRpcError, context: Any) -> None:
         end_if_cancelled()
@@ -123,17 +123,17 @@ class _Upstream:
             raise DependencyUnavailable(self._name, transport_message(error)) from None
         await context.abort(error.code(), error.details() or "", tuple(error.trailing_metadata() or ()))
 
-    def _end(self, stream: Any) -> None:
-        self._streams.discard(stream)
-        stream.cancel()
-
     def end_streams(self) -> None:
         for stream in tuple(self._streams):
-            self._end(stream)
+            stream.cancel()
 
     async def close(self) -> None:
-        await self._call_channel.close()
-        await self._stream_channel.close()
+        await self._channel.close()
+
+
+def _relayed_metadata(context: Any, credentials: CallerCredentials) -> tuple[tuple[str, Any], ...]:
+    passed_on = ((key, value) for key, value in context.invocation_metadata() or () if key in _PASSED_ON)
+    return (*passed_on, (PRESENTED_CALLER, credentials.serialise()))
 
 
 class Relay(grpc.aio.ServerInterceptor):
@@ -150,6 +150,7 @@ class Relay(grpc.aio.ServerInterceptor):
         settings: ServiceSettings,
         trust: TrustSource,
         errors: HandlerInterceptor,
+        budget: StreamBudget,
     ) -> None:
         """Create the relay; it connects at the first call.
 
@@ -157,16 +158,19 @@ class Relay(grpc.aio.ServerInterceptor):
             process: The process whose public API the server serves; empty = it serves none.
             endpoints: `host:port` by process. Calls for a process without an entry fail with `WrongPort`.
             errors: Converts the exceptions of a handler to statuses.
+            budget: Counts the watches of the port.
         """
         self.port = 0
         self._process = process
-        self._upstreams = {name: _Upstream(name, endpoint, settings, trust) for name, endpoint in endpoints.items()}
+        self._upstreams = {
+            name: _Upstream(name, endpoint, settings, trust, budget) for name, endpoint in endpoints.items()
+        }
         self._errors = errors
 
     @property
     def services(self) -> set[str]:
         """Full names of the gRPC services that are relayed."""
-        return {path.split("/")[1] for path in public_method_descriptors() if process_of(path) in self._upstreams}
+        return {name for name in public_services() if process_of(name) in self._upstreams}
 
     async def intercept_service(
         self,

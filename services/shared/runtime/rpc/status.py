@@ -98,6 +98,7 @@ COMMON_ERRORS: Final[ErrorTable] = {
     errors.StaleFencingToken: ErrorRule(grpc.StatusCode.ABORTED, "STALE_FENCING_TOKEN"),
     errors.DependencyUnavailable: ErrorRule(grpc.StatusCode.UNAVAILABLE, "DEPENDENCY_UNAVAILABLE", _retry_info),
     errors.WatcherTooSlow: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "WATCHER_TOO_SLOW"),
+    errors.TooManyStreams: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOO_MANY_STREAMS"),
     errors.RevisionCompacted: ErrorRule(grpc.StatusCode.OUT_OF_RANGE, "REVISION_COMPACTED"),
     HealthNameUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "HEALTH_NAME_UNKNOWN"),
 }

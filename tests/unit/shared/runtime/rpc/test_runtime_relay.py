@@ -14,9 +14,10 @@ from primacy.consensus.v1.registry_pb2 import SetTagRequest
 
 from lab.nodes.certificates import Authority, bearer_token, trust_of, trust_state
 from services.shared.runtime.config.settings import ServiceSettings
-from services.shared.runtime.rpc.call_limits import at_end
+from services.shared.runtime.rpc.call_limits import MAX_STREAMS_OF_CALLER
 from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.rpc.grpc_server import GrpcServer
+from services.shared.runtime.rpc.interceptors import at_end
 from services.shared.runtime.rpc.status import RemoteError, parse_error
 from services.shared.runtime.security.callers import (
     FORWARDED_CALLER,
@@ -155,3 +156,24 @@ async def test_stopping_relay_ends_streams_as_unavailable(node: Node) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as failure:
         await stream.read()
     assert parse_error(failure.value).reason == "DEPENDENCY_UNAVAILABLE"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_relayed", [False, True])
+async def test_streams_of_a_viewer_fill_one_channel_and_leave_room_for_calls(node: Node, is_relayed: bool) -> None:
+    port = node.relay_port if is_relayed else node.direct_port
+    channel = await node.channel("eve", port)
+    streams: list[Any] = []
+    while len(streams) < MAX_STREAMS_OF_CALLER:
+        burst = [channel.unary_stream(WATCH)(b"", timeout=120) for _ in range(1_000)]
+        assert set(await asyncio.gather(*(stream.read() for stream in burst))) == {b"cert:eve"}
+        streams += burst
+
+    with pytest.raises(grpc.aio.AioRpcError) as failure:
+        await channel.unary_stream(WATCH)(b"").read()
+    assert parse_error(failure.value).reason == "TOO_MANY_STREAMS"
+    assert f"{MAX_STREAMS_OF_CALLER} open streams for cert:eve" in parse_error(failure.value).message
+    assert await channel.unary_unary("/grpc.health.v1.Health/Check")(b"")
+    assert await (await node.channel("ann", port)).unary_stream(WATCH)(b"").read() == b"cert:ann"
+    for stream in streams:
+        stream.cancel()
