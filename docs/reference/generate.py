@@ -22,7 +22,7 @@ from services.ctl.configuration import KINDS, SETTINGS, default_of
 from services.ctl.failure import EXIT_CODES
 from services.shared.runtime.config.configuration import service_of, setting_keys
 from services.shared.runtime.config.values import ALL_SERVICES
-from services.shared.runtime.rpc.contract import contract_comments, public_files
+from services.shared.runtime.rpc.contract import FOR_NODES, contract_comments, public_files
 from services.shared.runtime.security.roles import REQUIRED
 
 HERE: Final = Path(__file__).parent
@@ -120,6 +120,7 @@ def api_page() -> str:
             for method in service.method:
                 role, comment = REQUIRED.get(f"/{name}/{method.name}"), _cell(comments[f"{name}.{method.name}"])
                 stream = " (stream)" if method.server_streaming else ""
+                comment += " For nodes: reflection omits it." if f"{service.name}.{method.name}" in FOR_NODES else ""
                 lines.append(f"| `{method.name}`{stream} | {comment} | {role.word if role else ''} |")
             lines.append("")
     return GENERATED_MARK + "\n".join(lines)

@@ -14,6 +14,18 @@ from services.shared.runtime.security.roles import INTERNAL_SERVICES, REQUIRED, 
 
 LIST_CLUSTERS: Final = "/primacy.discovery.v1.DiscoveryService/ListClusters"
 """Recovery serves this method too, and adds the verdicts."""
+FOR_NODES: Final = frozenset(
+    {
+        "DiscoveryService.Inspect",
+        "RegistryService.DeleteDurabilityState",
+        "RegistryService.DeleteKnownRouter",
+        "RegistryService.ListDurabilityStates",
+        "RegistryService.ListKnownAgents",
+        "RegistryService.ListKnownRouters",
+        "RegistryService.WatchRegistry",
+    }
+)
+"""Methods of public services that only nodes need. Reflection omits them; stubs and HTTP can still call them."""
 _CHILDREN: Final = {
     "FileDescriptorProto": ("message_type", "enum_type", "service", "extension"),
     "DescriptorProto": ("field", "nested_type", "enum_type", "oneof_decl"),

@@ -16,7 +16,7 @@ from google.rpc import code_pb2, error_details_pb2, status_pb2
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2 as pb
 
-from services.shared.runtime.rpc.contract import declarations, public_files
+from services.shared.runtime.rpc.contract import FOR_NODES, declarations, public_files
 from services.shared.runtime.security.roles import INTERNAL_SERVICES
 
 _V1ALPHA: Final = "grpc.reflection.v1alpha.ServerReflection"
@@ -45,7 +45,24 @@ class _Index:
 def _index() -> _Index:
     # Clients also use reflection to print the details of errors.
     modules = (health_pb2, pb, status_pb2, error_details_pb2)
-    return _Index((*(file for module in modules for file in _files_of(module.DESCRIPTOR)), *public_files()))
+    own = map(_without_methods_for_nodes, public_files())
+    return _Index((*(file for module in modules for file in _files_of(module.DESCRIPTOR)), *own))
+
+
+def _without_methods_for_nodes(file: FileDescriptorProto) -> FileDescriptorProto:
+    """Remove the methods from a file. Comments refer to a method by its index, so those of later ones are moved."""
+    locations = file.source_code_info.location
+    for service_index, service in enumerate(file.service):
+        methods = [file.SERVICE_FIELD_NUMBER, service_index, service.METHOD_FIELD_NUMBER]
+        for index in reversed(range(len(service.method))):
+            if f"{service.name}.{service.method[index].name}" in FOR_NODES:
+                del service.method[index]
+                for location in [location for location in locations if location.path[:3] == methods]:
+                    if location.path[3] == index:
+                        locations.remove(location)
+                    elif location.path[3] > index:
+                        location.path[3] -= 1
+    return file
 
 
 def _files_of(descriptor: Any) -> Iterator[FileDescriptorProto]:
@@ -55,7 +72,7 @@ def _files_of(descriptor: Any) -> Iterator[FileDescriptorProto]:
 
 
 def add_reflection(server: grpc.aio.Server, services: Iterable[str]) -> None:
-    """Serve reflection. It lists the public ones of `services` (full names), and describes every public symbol."""
+    """Serve reflection. It lists the public ones of `services` (full names), and describes the public symbols."""
     names = sorted({*services, _V1ALPHA} - INTERNAL_SERVICES)
     listing = pb.ListServiceResponse(service=[pb.ServiceResponse(name=name) for name in names])
 

@@ -15,6 +15,7 @@ from grpc_reflection.v1alpha import reflection_pb2
 
 from lab.eventually import eventually
 from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.contract import contract_comments
 from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.rpc.status import parse_error
@@ -95,5 +96,11 @@ async def test_reflection_lists_services_and_describes_methods_with_comments(ser
     file, *imports = map(FileDescriptorProto.FromString, known.file_descriptor_response.file_descriptor_proto)
     assert file.package == "primacy.discovery.v1"
     assert file.source_code_info.location[0].leading_comments
+    comments, by_path = contract_comments(), {tuple(place.path): place for place in file.source_code_info.location}
+    names = [described.name for described in file.service[0].method]
+    assert "Inspect" not in names
+    for index, name in enumerate(names):
+        comment = " ".join(by_path[6, 0, 2, index].leading_comments.split())
+        assert comment == comments[f"primacy.discovery.v1.DiscoveryService.{name}"]
     assert set(file.dependency) <= {imported.name for imported in imports}
     assert unknown.error_response.error_code == grpc.StatusCode.NOT_FOUND.value[0]
