@@ -126,7 +126,7 @@ def assemble(settings: ConsensusSettings, ports: ConsensusPorts) -> ConsensusSer
         consensus_pb2_grpc.add_GroupServiceServicer_to_server(group, server)
         registry = RegistryServicer(app, servers)  # type: ignore[abstract]  # It adds most methods when it begins.
         registry_pb2_grpc.add_RegistryServiceServicer_to_server(registry, server)
-        primary_pb2_grpc.add_PrimaryServiceServicer_to_server(PrimaryServicer(app), server)
+        primary_pb2_grpc.add_PrimaryServiceServicer_to_server(PrimaryServicer(app, servers), server)
         state_pb2_grpc.add_StateServiceServicer_to_server(StateServicer(app, registry, audit, trust), server)
         access_pb2_grpc.add_AccessServiceServicer_to_server(AccessServicer(app, trust), server)
         journal_pb2_grpc.add_JournalServiceServicer_to_server(JournalServicer(app), server)

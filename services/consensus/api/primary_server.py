@@ -13,14 +13,16 @@ from primacy.consensus.v1 import primary_pb2_grpc
 
 from services.consensus.api import convert
 from services.consensus.api.journal_server import watch_changes
+from services.consensus.api.registry_server import KnownServers
 from services.consensus.app import ConsensusApp
 from services.consensus.core.state.directory import PublishedPrimary
 from services.shared.group.convert import drain_to_proto
 from services.shared.group.record import Drain
 from services.shared.runtime.clock import monotonic_s, wall_clock_ms
-from services.shared.runtime.errors import DomainError, NoLeader, NotLeader
+from services.shared.runtime.errors import ClusterUnknown, DomainError, NoLeader, NotLeader
 from services.shared.runtime.rpc.paging import page_of
 from services.shared.runtime.rpc.progress import PROGRESS_S
+from services.shared.topology.key import InstanceKey
 
 _STALE_NS: Final = 1_000_000_000
 """A member without contact to a leader for longer may not know the last primaries. An election takes 0.3 s."""
@@ -75,22 +77,52 @@ class QuorumCheck:
 class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
     """Returns and streams the primaries of clusters."""
 
-    def __init__(self, app: ConsensusApp) -> None:
+    def __init__(self, app: ConsensusApp, servers: KnownServers) -> None:
         self._app = app
+        self._servers = servers
         self._quorum = QuorumCheck(app)
 
     async def GetPrimary(self, request: pb.GetPrimaryRequest, context: Any) -> pb.GetPrimaryResponse:
         cluster = convert.text_from_request(request.cluster, "cluster")
-        primary = await self._app.primary(cluster, linearizable=not request.allow_stale)
-        staleness = convert.nanoseconds_to_proto(self._app.staleness_ns())
-        return pb.GetPrimaryResponse(primary=self._named(primary), staleness=staleness)
+        try:
+            primary = self._named(await self._app.primary(cluster, linearizable=not request.allow_stale))
+        except ClusterUnknown:
+            primary = await self._single_server(cluster)
+        return pb.GetPrimaryResponse(primary=primary, staleness=convert.nanoseconds_to_proto(self._app.staleness_ns()))
+
+    async def _single_server(self, cluster: str) -> pb.Primary:
+        """Return a writable server without replicas, which is not published yet, or raise `ClusterUnknown`."""
+        server = await self._servers.single_server(cluster)
+        if server is None or not server.HasField("read_only") or server.read_only or server.channels:
+            raise ClusterUnknown(cluster)
+        machine = self._app.loop.machine
+        if machine.directory.is_unconfirmed(cluster, server.cluster_id) or machine.find_primary(server.cluster_id):
+            raise ClusterUnknown(cluster)  # The other members may only be unread, and one of them the primary.
+        key = InstanceKey.parse(server.endpoint)
+        return pb.Primary(
+            cluster_id=server.cluster_id,
+            alias=server.endpoint if cluster == server.cluster_id else cluster,
+            endpoint=server.endpoint,
+            host=key.host,
+            port=key.port,
+            server_uuid=server.server_uuid,
+        )
 
     async def WatchPrimary(
         self, request: pb.WatchPrimaryRequest, context: Any
     ) -> AsyncIterator[pb.WatchPrimaryResponse]:
         cluster = convert.text_from_request(request.cluster, "cluster")
         await self._quorum.confirm()
-        primary, changed = await self._app.primary(cluster, linearizable=False), True
+        single = None
+        while True:
+            with suppress(ClusterUnknown):
+                primary, changed = await self._app.primary(cluster, linearizable=False), True
+                break
+            last, single = single, await self._single_server(cluster)
+            revision = self._app.loop.machine.mark.applied_index
+            yield pb.WatchPrimaryResponse(primary=single, changed=single != last, revision=revision)
+            await asyncio.sleep(PROGRESS_S)
+            await self._quorum.require_recent()
         while True:
             revision, drain = self._app.loop.machine.mark.applied_index, self._drain_of(primary)
             yield pb.WatchPrimaryResponse(primary=self._named(primary), changed=changed, revision=revision)

@@ -20,6 +20,7 @@ from primacy.advice.v1.impact_pb2 import Impact
 from primacy.consensus.v1 import registry_pb2
 from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
+from primacy.topology.v1 import topology_pb2
 
 from services.consensus.api import convert
 from services.consensus.api.journal_server import chunks
@@ -52,6 +53,7 @@ from services.shared.runtime.errors import (
     InvalidField,
 )
 from services.shared.runtime.rpc.assembly import OpenChannel
+from services.shared.runtime.rpc.grpc_client import response_or_none
 from services.shared.runtime.rpc.paging import page_of
 from services.shared.runtime.rpc.progress import PROGRESS_S, progress_interval_s
 from services.shared.runtime.rpc.requests import confirmed_of
@@ -200,6 +202,19 @@ class KnownServers:
                     raise ClusterUnknown(name) from None
                 raise DependencyUnavailable(f"discovery at {self._endpoint}", transport_message(error)) from None
         return str(response.cluster.cluster_id)
+
+    async def single_server(self, name: str) -> topology_pb2.Instance | None:
+        """Return the only server of a cluster; None if it has several, or if discovery does not know or respond."""
+        if not self._endpoint:
+            return None
+        async with self._open_channel(self._endpoint) as channel:
+            stub, request = (
+                discovery_pb2_grpc.DiscoveryServiceStub(channel),
+                discovery_pb2.GetTopologyRequest(cluster=name),
+            )
+            response = await response_or_none(stub.GetTopology(request, timeout=_DISCOVERY_TIMEOUT_S))
+        servers = [] if response is None else list(response.snapshot.instances)
+        return servers[0] if len(servers) == 1 else None
 
 
 async def _is_missing(call: Awaitable[object]) -> bool:

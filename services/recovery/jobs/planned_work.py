@@ -330,7 +330,7 @@ class PlannedWorkRequests:
     async def _publish_single_server(self, cluster: str, joining: InstanceKey) -> None:
         """Record the only server of a cluster as its primary, so that `joining` can be added as its first replica.
 
-        The control loop records a primary automatically only once it has a replica.
+        The control loop records a primary automatically only once it has a replica or a name.
         """
         self._node.require_lease()
         if not self._state.ready or cluster in self._state.primaries:

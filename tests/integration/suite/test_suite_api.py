@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -119,6 +118,11 @@ async def has_health(node: SuiteNode, serving: set[str]) -> bool:
     return True
 
 
+async def read_to_end(stream: Any) -> None:
+    while await stream.read():
+        pass
+
+
 async def switchovers_since(node: SuiteNode, token: str) -> list[str]:
     first = await call(node, "WatchEvents", cluster="shop", resume_token=token).read()
     events = (event for event in first.events if event.recovery_kind == RECOVERY_KIND_SWITCHOVER)
@@ -171,10 +175,7 @@ async def test_events_resume_on_any_node_and_health_checks_are_true(tmp_path: Pa
             stream = call(one, "WatchEvents", cluster="shop")
             await stream.read()
             three.kill()
-            with pytest.raises(grpc.aio.AioRpcError) as ended:
-                while await stream.read():
-                    pass
-            assert parse_error(ended.value).reason == "NO_LEADER"
+            assert await refusal(read_to_end(stream)) == "NO_LEADER"
             without_quorum = {name for name in everything if ".discovery." in name or ".analysis." in name}
             await has_health(one, {*without_quorum, "primacy.recovery.v1.HealthService"})
 
@@ -187,7 +188,6 @@ async def test_events_resume_on_any_node_and_health_checks_are_true(tmp_path: Pa
         finally:
             follower.kill()
             await follower.wait()
-            print("".join(lines))
 
 
 async def watch_over_http(port: int, name: str, stack: AsyncExitStack) -> tuple[bytes, asyncio.StreamReader]:
@@ -222,33 +222,18 @@ async def test_thousands_of_watchers_see_a_switchover(tmp_path: Path, name: str)
         assert (refused.status, refused.json["error"]["details"][0]["debug"]["reason"]) == (429, "TOO_MANY_STREAMS")
         assert "5000" in refused.json["error"]["message"]
         assert (await fetch(port, _METHODS["GetPrimary"].path, {"cluster": "shop"})).status == 200
-        import time
-
-        def cpu():
-            return {
-                s.name: sum(map(int, open(f"/proc/{p.pid}/stat").read().split()[13:15]))
-                for s, p in node.processes.items()
-            }
-
-        before = cpu()
-        lat = []
-        for _ in range(20):
-            t0 = time.monotonic()
-            await fetch(port, _METHODS["GetPrimary"].path, {"cluster": "shop"})
-            lat.append(round(time.monotonic() - t0, 2))
-            await asyncio.sleep(0.25)
-        print("CPU", {k: v - before[k] for k, v in cpu().items()}, sum(lat) + 5, lat, os.getloadavg())
 
         await Operator(suite, fleet).run("switchover shop --to {db2}", within_s=60)
 
         async def await_successor(stream: Any) -> None:
-            while successor not in (
-                str(response := await stream.read())
-                if name == "WatchEvents"
-                else (response := await stream.read()).primary.endpoint
-            ):
-                assert name == "WatchEvents" or not response.changed
-            assert name == "WatchEvents" or response.changed
+            response = await stream.read()
+            if name == "WatchPrimary":
+                while not response.changed:
+                    response = await stream.read()
+                assert response.primary.endpoint == successor
+            else:
+                while successor not in (event.primary for event in response.events):
+                    response = await stream.read()
 
         await asyncio.gather(*map(await_successor, streams))
         field = "primary" if name == "WatchEvents" else "endpoint"
@@ -262,3 +247,25 @@ async def test_thousands_of_watchers_see_a_switchover(tmp_path: Path, name: str)
             return b" 200 " in (await watch_over_http(port, name, stack))[0]
 
         await eventually(is_admitted, within=30)
+
+
+async def test_single_server_is_the_primary_and_is_published_once_it_has_a_name(tmp_path: Path) -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("db1")
+        async with Suite(fleet, tmp_path, nodes=1) as suite:
+            node, endpoint = await suite.leader(), fleet.primary.endpoint
+            await suite.discover(fleet.primary)
+            single = (await call(node, "GetPrimary", cluster=endpoint)).primary
+            assert (single.endpoint, single.port, single.epoch) == (endpoint, fleet.primary.port, 0)
+            assert (await call(node, "GetPrimary", cluster=single.cluster_id)).primary == single
+            assert await refusal(call(node, "GetPrimary", cluster="shop")) == "CLUSTER_UNKNOWN"
+            stream = call(node, "WatchPrimary", cluster=endpoint)
+            assert [(await stream.read()).changed for _ in range(2)] == [True, False]
+
+            await call(node, "SetClusterName", cluster=endpoint, alias="shop")
+            while not (response := await stream.read()).primary.epoch:
+                assert response.primary == single
+            stream.cancel()
+            assert (response.primary.cluster_id, response.primary.alias) == (single.cluster_id, "shop")
+            assert list(await node.primaries()) == [endpoint]
+            await fleet.primary.execute("INSERT INTO app.writes (id) VALUES (1)")  # No commit waits for a replica.

@@ -78,12 +78,14 @@ async def managed(
     withheld: str = "",
     damage: Sequence[str] = (),
     first: Sequence[str] = (),
+    is_broken: bool = False,
 ) -> AsyncIterator[Suite]:
     """Run a node; MySQL has the accounts of `primacy init`, and `withheld` is then run on the primary.
 
     Args:
         damage: MariaDB: statements that the rebuild hook runs on its copy, without logging them.
         first: Statements for the primary, just before the node starts to watch it.
+        is_broken: These statements break the replication, so the cluster does not settle.
     """
     servers, credentials = {server.endpoint: server for server in (*fleet, *others)}, fleet.credentials
     settings = {
@@ -121,9 +123,9 @@ async def managed(
         suite = await stack.enter_async_context(
             Suite(fleet, directory / "suite", nodes=1, settings=settings, asynchronous=True)
         )
-        if fleet.replicas:
+        if fleet.replicas and not is_broken:
             await suite.settled(fleet)
-        else:  # A single server is not published.
+        else:  # A single server without a name is not published.
             await suite.leader()
             await suite.discover(fleet.primary)
         yield suite
@@ -357,6 +359,25 @@ async def unlogged(server: LabInstance, statement: str) -> None:
         statement,
         f"SET GLOBAL super_read_only = {read_only}",
     )
+
+
+@pytest.mark.mysql
+async def test_replica_that_is_broken_at_first_sight_is_rebuilt(tmp_path: Path) -> None:
+    async with Lab() as lab:
+        p, r = fleet = await lab.deploy("p -> r")
+        conflict = "INSERT INTO app.writes (id) VALUES (2)"
+        await unlogged(r, conflict)
+        async with managed(fleet, tmp_path, first=[conflict], is_broken=True) as suite, supervised(r):
+
+            async def is_published() -> bool:
+                return p.endpoint in await suite.node(1).primaries()
+
+            await eventually(is_published, within=30, message=suite.logs)
+            assert not await is_replicating(r)
+            await start(suite, f"server rebuild {r.endpoint}")
+            await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_SUCCEEDED)
+            await insert(p, 3)
+            await eventually(lambda: has_rows(r, 1, 2, 3), within=60, message=suite.logs)
 
 
 @pytest.mark.mysql

@@ -102,6 +102,10 @@ class PrimaryDirectory:
         named = [primary for primary in self._primaries.values() if primary.alias == cluster]
         return named[0] if len(named) == 1 else None
 
+    def is_unconfirmed(self, *names: str) -> bool:
+        """Return whether a cluster with one of these ids or aliases has not been published since a restore."""
+        return any(primary.cluster_id in names or primary.alias in names for primary in self._unconfirmed.values())
+
     def find_server(self, endpoint: str) -> PublishedPrimary | None:
         """Return the primary of the cluster whose present or former primary is the server at `host:port`."""
         for primary in self._primaries.values():

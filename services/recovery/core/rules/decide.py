@@ -17,7 +17,11 @@ from services.recovery.core.procedures.rebuild import get_rebuild_sort_key
 from services.recovery.core.procedures.safety.degradation import compute_degrade_deadline
 from services.recovery.core.rules.decision.admission import with_admissions
 from services.recovery.core.rules.decision.decision import Action, Decision, DecisionInput, Row, Wait
-from services.recovery.core.rules.decision.directory import find_importing_writer, find_sole_writer
+from services.recovery.core.rules.decision.directory import (
+    find_importing_writer,
+    find_sole_writer,
+    find_unfollowed_writer,
+)
 from services.recovery.core.rules.decision.standbys import request_standby_moves
 from services.recovery.core.rules.decision.upstreams import find_upstreams_to_record, request_upstream_repairs
 from services.recovery.core.rules.dispatch import dispatch_calls
@@ -105,7 +109,9 @@ def _find_new_primary(inputs: DecisionInput, rows: set[Row]) -> Instance | None:
         return None
     writer = find_sole_writer(cluster.snapshot, cluster.cluster_id)
     if writer is None and primary is None:
-        writer = find_importing_writer(cluster.snapshot, cluster.cluster_id)
+        writer = find_importing_writer(cluster.snapshot, cluster.cluster_id) or find_unfollowed_writer(
+            cluster.snapshot, cluster.cluster_id, cluster.restored_members
+        )
     if writer is None or inputs.other_record(writer.server_uuid) is not None:
         return None
     if primary is None or (primary.instance is None and writer.server_uuid == primary.record.server_uuid):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -12,10 +12,10 @@ from services.recovery.core.model.cluster.situation import instance_of
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.plan import PlanRefusal
-from services.recovery.core.model.servers.record import ClusterRecord
+from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.findings import FindingKind
-from services.shared.topology.instance import Instance, endpoint_in, in_one_galera_cluster
+from services.shared.topology.instance import Instance, endpoint_in, in_one_galera_cluster, responding
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.server import GroupMemberState
@@ -35,6 +35,30 @@ def find_sole_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | 
     if len(leaders) == 1 and leaders[0].server_uuid and _is_followed(snapshot, leaders[0]):
         return leaders[0]
     return None
+
+
+def find_unfollowed_writer(
+    snapshot: TopologySnapshot, cluster_id: str, restored: Iterable[MemberRecord]
+) -> Instance | None:
+    """Return the only writable server of a new cluster in which no replica works; None if it may not be the primary.
+
+    A single server counts only once an operator has named its cluster. Until then it may be a blank server that is
+    about to become a replica elsewhere, and a record would keep it from joining that cluster.
+
+    Args:
+        restored: The members in a backup of primacy's state. One that is not seen here may be the real primary.
+    """
+    cluster, members = snapshot.clusters.get(cluster_id), snapshot.members(cluster_id)
+    writers = [member for member in members if member.read_only is False]
+    if cluster is None or len(writers) != 1 or (len(members) == 1 and not cluster.alias_from_registry):
+        return None
+    (writer,) = writers
+    if not writer.leads or writer.is_group_member or not writer.server_uuid:
+        return None
+    is_complete = {record.server_uuid for record in restored} <= {member.server_uuid for member in responding(members)}
+    # An abandoned primary reports the same alias as its successor, and must not attract the applications.
+    has_twin = any(other.alias == cluster.alias and other is not cluster for other in snapshot.clusters.values())
+    return writer if is_complete and not has_twin else None
 
 
 def find_importing_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | None:
@@ -169,7 +193,9 @@ def _why_no_primary(snapshot: TopologySnapshot, cluster_id: str) -> str:
     leading = [member for member in snapshot.members(cluster_id) if member.leads]
     if not leading:
         return "no server is writable"
-    return "several servers are writable" if len(leading) > 1 else "the writable server has no replicas"
+    if sum(member.writable for member in snapshot.members(cluster_id)) > 1:
+        return "several servers are writable"
+    return "the writable server has no replicas"
 
 
 class UnpublishedNotes:

@@ -556,7 +556,7 @@ FOLLOWER = replica("b", source=A.key, **ON)
 PUBLICATIONS: dict[str, tuple[tuple[Instance, ...], dict[str, Any], str | None]] = {
     "new cluster": ((UP, A), {"record": None}, "p"),
     "lone server": ((UP,), {"record": None}, None),
-    "its replica does not replicate": ((UP, replica("a")), {"record": None}, None),
+    "its replica does not replicate": ((UP, replica("a")), {"record": None}, "p"),
     "two writers": ((UP, BY_HAND, B), {"record": None}, None),
     "the old primary follows": ((replace(READ_ONLY, channels=FOLLOWER.channels), BY_HAND), {"role": Role.CLAIMED}, "a"),
     "the same, read for the first time": ((replace(READ_ONLY, channels=FOLLOWER.channels), BY_HAND), {}, "a"),
