@@ -25,7 +25,7 @@ async def _begin_adoption(fleet: Fleet, server: Server) -> asyncio.Task[bool]:
     await remove_channel(server)
     set_read_only(server, "OFF")
     await wait(fleet, 2)
-    command = asyncio.create_task(fleet.workstation.run(f"adopt {server.key} --accept-loss"))
+    command = asyncio.create_task(fleet.workstation.run(f"adopt {server.key} --accept-loss --reason by-hand"))
     while not recoveries(fleet, RecoveryKind.FORCED_TAKEOVER):  # noqa: ASYNC110  Simulated time.
         await asyncio.sleep(0.0005)
     assert not server.variables.source_enabled
@@ -44,6 +44,7 @@ def test_adopted_primary_waits_for_a_replica_when_it_is_published(flavor: Flavor
         command = await _begin_adoption(fleet, r1)
         assert await _waits_when_published(fleet, r1)
         assert await command, fleet.workstation.refusal
+        assert recoveries(fleet, RecoveryKind.FORCED_TAKEOVER)[0].options.reason == "by-hand"
 
     run(script, THREE, STRICT, flavor, node_count=1)
 

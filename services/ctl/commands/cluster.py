@@ -258,7 +258,7 @@ async def set_standby(
                 " the command",
                 Exit.REFUSED,
             )
-        await _rebuild_member(session, response.to_rebuild)
+        await _rebuild_member(session, response.to_rebuild, reason)
         response = await _when_idle(session, again)
     declaration.effects.append(f"{response.name} replicates from {cluster} again")
     declaration.ClearField("members")
@@ -267,9 +267,11 @@ async def set_standby(
     return Exit.OK
 
 
-async def _rebuild_member(session: RecordSession, endpoint: str) -> None:
+async def _rebuild_member(session: RecordSession, endpoint: str, reason: str) -> None:
     """Rebuild a server unless another recovery is open, and show the progress; raise `CtlError` if that fails."""
-    request = recovery_pb2.StartRebuildRequest(request_id=parse_request_id(""), instance=endpoint, owner=requester())
+    request = recovery_pb2.StartRebuildRequest(
+        request_id=parse_request_id(""), instance=endpoint, owner=requester(), reason=reason
+    )
     try:
         started = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRebuild, request))
     except CtlError as error:

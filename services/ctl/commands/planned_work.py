@@ -7,6 +7,7 @@ import hashlib
 import shlex
 import sys
 from collections.abc import Sequence
+from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -20,6 +21,7 @@ from services.ctl.arguments import (
     PlanOption,
     ReasonOption,
     WaitTimeoutOption,
+    YesOption,
     parse_endpoint,
     parse_instance,
     parse_optional_span,
@@ -28,7 +30,7 @@ from services.ctl.arguments import (
 )
 from services.ctl.client import PLANNED_WORK
 from services.ctl.commands.cluster import UndoSettingsOption, offer_undoing
-from services.ctl.confirmation import dry_run
+from services.ctl.confirmation import confirm_plan, dry_run
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask
@@ -308,6 +310,7 @@ async def retire(
     successor: SuccessorOption = "",
     undo_settings: UndoSettingsOption = None,
     reason: ReasonOption = "",
+    yes: YesOption = False,
     plan: PlanOption = False,
     wait_timeout: WaitTimeoutOption = "10m",
 ) -> None:
@@ -323,8 +326,10 @@ async def retire(
         reason=reason,
         validate_only=plan,
     )
+    call = PLANNED_WORK.call(lambda stub: stub.RetireServer, request)
+    await confirm_plan(session, call, attrgetter("progress.impact"), skip=yes or plan)
     if undo_settings is None and not plan and can_ask(session.output):
-        planned = await dry_run(session, PLANNED_WORK.call(lambda stub: stub.RetireServer, request))
+        planned = await dry_run(session, call)
         undo_settings = planned.settings_remain and offer_undoing(session, planned.progress.effects)
     request.undo_settings = bool(undo_settings)
     await _Work(session, wait_timeout).complete(request, f"{request.instance} is retired, and may be switched off")

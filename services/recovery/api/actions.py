@@ -111,7 +111,7 @@ def _list_for_server(node: RecoveryNode, cluster: Cluster, server: Instance) -> 
 
 def _list_role_actions(cluster: Cluster, server: Instance, primary: InstanceKey) -> Iterator[pb.Action]:
     role = cluster.role_of(server.key)
-    if primary in server.sources and not cluster.why_banned(server):
+    if primary in server.sources and not cluster.why_banned(server) and server.key not in cluster.drained:
         if cluster.primary is not None and cluster.primary.is_absent:
             yield _action("Make it the primary", advised.failover_to(primary, server.key))
         elif server.replicating:

@@ -50,7 +50,11 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
     async def ResumeCluster(self, request: pb.ResumeClusterRequest, context: Any) -> pb.ResumeClusterResponse:
         owner = _owner(fields_from_request(request, "cluster")["owner"])
         outcome = await self._roles.resume(
-            request.cluster, owner, accept_loss=request.accept_loss, dry_run=request.validate_only
+            request.cluster,
+            owner,
+            accept_loss=request.accept_loss,
+            dry_run=request.validate_only,
+            reason=request.reason,
         )
         return pb.ResumeClusterResponse(declaration=_to_proto(outcome))
 
@@ -62,6 +66,7 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
             given.get("expected_epoch"),
             accept_loss=request.accept_loss,
             dry_run=request.validate_only,
+            reason=given["reason"],
         )
         return pb.AdoptPrimaryResponse(declaration=_to_proto(outcome))
 

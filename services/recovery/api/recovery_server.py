@@ -27,6 +27,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.requests import Requests
 from services.recovery.core.model import errors
 from services.recovery.core.model.change import ChangeRefused, NothingToChange
+from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.procedures.engine.machine import may_cancel
@@ -325,11 +326,16 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         if which.recovery_id and request.validate_only:
             self._app.archive.recovery(which.recovery_id)  # It raises `RecoveryUnknown`.
         selected = [
-            convert.recovery_in_view(recovery, pb.RECOVERY_VIEW_BASIC)
+            recovery
             for recovery in self._app.archive.recoveries(RecoveryFilter(cluster=which.cluster_id, unacknowledged=True))
             if which.recovery_id in ("", recovery.recovery_id) and which.failed in (None, recovery.failed)
         ]
-        impact = describe_acknowledgement(selected)
+        # Converting a whole journal would block the event loop, which renews the lease.
+        lossy = [
+            recovery for recovery in selected if recovery.loss and recovery.loss.state is not LossState.PROVEN_NONE
+        ]
+        messages = [convert.recovery_in_view(recovery, pb.RECOVERY_VIEW_BASIC) for recovery in lossy or selected[:1]]
+        impact = describe_acknowledgement(len(selected), messages)
         if request.validate_only:
             return policy_pb.AcknowledgeResponse(count=len(selected), impact=impact)
         require_confirmed(impact, confirmed_of(request))

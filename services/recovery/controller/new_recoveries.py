@@ -76,7 +76,9 @@ def requested_recovery(
     )
 
 
-def adoption(node: RecoveryNode, record: ClusterRecord, successor: Instance, loss: Loss, owner: str) -> Recovery:
+def adoption(
+    node: RecoveryNode, record: ClusterRecord, successor: Instance, loss: Loss, owner: str, reason: str
+) -> Recovery:
     """Return the journal record for a promotion that an operator has made by hand, as a forced failover."""
     now, outcome = utc_now(), "declared the primary by an operator"
     return _new(
@@ -92,7 +94,7 @@ def adoption(node: RecoveryNode, record: ClusterRecord, successor: Instance, los
         loss=loss,
         detect_time=None,
         options=RecoveryOptions(
-            successor.key, skip_hooks=not node.policies.allows_changes(record.cluster_id, successor.key)
+            successor.key, reason=reason, skip_hooks=not node.policies.allows_changes(record.cluster_id, successor.key)
         ),
         steps=tuple(
             Step(number, kind, successor.key, state=StepState.DONE, start_time=now, outcome=outcome)

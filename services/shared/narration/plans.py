@@ -10,7 +10,7 @@ from primacy.recovery.v1 import change_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.shared.narration.impact import DATA, PROTECTION, WRITES, as_sentence, give_up
-from services.shared.narration.loss import count_lost, count_transactions, describe_transactions
+from services.shared.narration.loss import count_transactions, describe_transactions
 from services.shared.narration.recoveries import FAILOVERS, name_procedure, narrate, summarize_change, summarize_plan
 from services.shared.topology.gtid import GtidSet
 from services.shared.wording import first_few
@@ -117,13 +117,15 @@ def _add_promotion(impact: Impact, plan: pb.Plan, *, loses_only_unacknowledged: 
 
 
 def _add_loss(impact: Impact, plan: pb.Plan) -> None:
-    loss = plan.loss
-    if loss.state == loss.STATE_BOUNDED:
-        text = f"Loses {'up to ' * bool(count_lost(loss))}{describe_transactions(loss.gtid_set)} of {plan.instance}"
-    else:
-        known = f"Loses {describe_transactions(loss.gtid_set)}, and may lose more" if loss.gtid_set else ""
-        text = f"{known or 'May lose the last'} transactions of {plan.instance}: {loss.proof or 'the loss is unknown'}"
-    give_up(impact, DATA, "loss", text, count_lost(loss))
+    loss, is_bounded = plan.loss, plan.loss.state == pb.Loss.STATE_BOUNDED
+    if loss.gtid_set or is_bounded:
+        count = count_transactions(loss.gtid_set)
+        amount = f"{'up to ' if is_bounded and count else ''}{describe_transactions(loss.gtid_set)}"
+        give_up(impact, DATA, "loss", f"Loses {amount} of {plan.instance}", count)
+    if not is_bounded:
+        which = "further" if loss.gtid_set else "the last"
+        text = f"May lose {which} transactions of {plan.instance}: {loss.proof or 'the loss is unknown'}"
+        give_up(impact, DATA, "unknown loss", text)
 
 
 def _add_erasure(impact: Impact, plan: pb.Plan) -> None:
@@ -171,11 +173,11 @@ def describe_change(change: pb.TopologyChange) -> Impact:
     return impact
 
 
-def describe_acknowledgement(recoveries: Sequence[pb.Recovery]) -> Impact:
-    """Return the impact of acknowledging these recoveries, none of which is acknowledged yet."""
-    if not recoveries:
+def describe_acknowledgement(count: int, recoveries: Sequence[pb.Recovery]) -> Impact:
+    """Return the impact of acknowledging `count` recoveries, given one of them, and all that may have a loss."""
+    if not count:
         return describe_goal_reached("no recovery is left to acknowledge")
-    subject = f"{len(recoveries)} recoveries" if recoveries[1:] else f"the {narrate(recoveries[0]).summary}"
+    subject = f"{count} recoveries" if count > 1 else f"the {narrate(recoveries[0]).summary}"
     impact = Impact(
         headline=f"Acknowledge {subject}",
         warnings=["A recovery that is blocked by a cooldown or by the circuit breaker may then start at once."],

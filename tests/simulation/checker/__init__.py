@@ -218,7 +218,7 @@ class Checker:
             cluster.accept(
                 server.data.rows.difference(*(other.data.rows for other in cluster.members if other is not server))
             )
-        elif command.name == "drain":
+        elif command.name == "drain" and not command.values.get("plan"):
             self.statements.judge_drained(command.target)
         elif command.name == "undrain" and not command.values["force"]:
             self.statements.judge_undrained(server)

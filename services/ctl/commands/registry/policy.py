@@ -172,17 +172,21 @@ async def set_policy(
     if "durability" in values and request.policy.instance:
         problem = "durability is set for a cluster or the fleet, not for one server"
         raise CtlError(f"{problem}; name the cluster as `primacy cluster primaries` lists it", Exit.USAGE)
+    is_bound = not yes and can_ask(session.output)
+    if not (plan or is_bound or "durability" in values):
+        await _store(session, request, scope, None)
+        return
     with suggesting_force():
         planned = await dry_run(session, REGISTRY.call(lambda stub: stub.SetPolicy, request))
     await _show_excluded(session, request.policy)
     if "durability" in values:
-        await _set_durability(session, request, scope, planned.impact, only_plan=plan, full=full, yes=yes)
+        await _set_durability(session, request, scope, planned.impact, only_plan=plan, full=full, is_bound=is_bound)
     elif plan:
         lines = wrapped([*impact_lines(planned.impact), planned_policy_line(planned.policy, scope)])
         session.show(lambda: lines, {"policy": planned.policy, "impact": planned.impact})
     else:
         session.show_progress(*impact_lines(planned.impact))
-        await _store(session, request, scope, planned.impact, yes=yes)
+        await _store(session, request, scope, planned.impact, is_bound=True)
 
 
 async def _show_excluded(session: CommandSession[PolicyOrPlan], policy: pb.Policy) -> None:
@@ -200,15 +204,21 @@ async def _show_excluded(session: CommandSession[PolicyOrPlan], policy: pb.Polic
 
 
 async def _store(
-    session: CommandSession[PolicyOrPlan], request: pb.SetPolicyRequest, scope: str, impact: Impact, *, yes: bool
+    session: CommandSession[PolicyOrPlan],
+    request: pb.SetPolicyRequest,
+    scope: str,
+    shown: Impact | None,
+    *,
+    is_bound: bool = False,
 ) -> None:
-    if not yes and can_ask(session.output):
-        is_replacing = "*" in request.update_mask.paths and bool(impact.value_changes)
-        bind(request, impact, asks=is_replacing or bool(impact.gives_up))
-    stored = await session.suite.leader(REGISTRY.call(lambda stub: stub.SetPolicy, request))
-    session.show(
-        lambda: wrapped([written_line(stored.policy, scope)]), {"policy": stored.policy, "impact": stored.impact}
-    )
+    """Store a policy, and show its impact unless that was `shown` before."""
+    if shown is not None and is_bound:
+        is_replacing = "*" in request.update_mask.paths and bool(shown.value_changes)
+        bind(request, shown, asks=is_replacing or bool(shown.gives_up))
+    with suggesting_force():
+        stored = await session.suite.leader(REGISTRY.call(lambda stub: stub.SetPolicy, request))
+    lines = [*(impact_lines(stored.impact) if shown is None else ()), written_line(stored.policy, scope)]
+    session.show(lambda: wrapped(lines), {"policy": stored.policy, "impact": stored.impact})
 
 
 async def _set_durability(
@@ -219,7 +229,7 @@ async def _set_durability(
     *,
     only_plan: bool,
     full: bool,
-    yes: bool,
+    is_bound: bool,
 ) -> None:
     """Show the plan, store the policy, and wait for its effect. It can be lowered while the primary is down."""
     durability: Durability = values_of(request.policy)["durability"]
@@ -237,7 +247,7 @@ async def _set_durability(
         session.show(lambda: durability_lines(plan, full=full or needs_operator), {"plan": plan, "impact": impact})
     if only_plan:
         return
-    await _store(session, request, scope, impact, yes=yes)
+    await _store(session, request, scope, impact, is_bound=is_bound)
     if is_held:
         raise CtlError(f"the policy is stored, but not applied while {plan.refusal_reason}", Exit.REFUSED)
     if is_checked and not plan.refusal:

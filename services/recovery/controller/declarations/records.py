@@ -95,14 +95,14 @@ class Records:
             await asyncio.sleep(AGAIN_S)
 
     async def apply(
-        self, record: ClusterRecord, declaration: Declaration, owner: str = "", *, dry_run: bool
+        self, record: ClusterRecord, declaration: Declaration, owner: str = "", reason: str = "", *, dry_run: bool
     ) -> Outcome:
         if dry_run:
             return Outcome(record.cluster_id, declaration)
         update, successor = declaration.update, declaration.primary
         if successor is not None:
             recovery = replace(
-                adoption(self._node, record, successor, declaration.loss, owner), fencing_token=self.token()
+                adoption(self._node, record, successor, declaration.loss, owner, reason), fencing_token=self.token()
             )
             entry = replace(record, endpoint=successor.key, server_uuid=successor.server_uuid)
             await self.app.publish_adopted(recovery, entry, update.notes)

@@ -42,19 +42,26 @@ class Roles:
 
         return await self._records.repeating(attempt)
 
-    async def resume(self, cluster: str, owner: str, *, accept_loss: bool, dry_run: bool) -> Outcome:
+    async def resume(self, cluster: str, owner: str, *, accept_loss: bool, dry_run: bool, reason: str = "") -> Outcome:
         async def attempt() -> Outcome:
             record = self._records.idle(self._records.record_of(cluster))
             if not record.is_paused(utc_now()):
                 return Outcome(record.cluster_id, Declaration(("the cluster is not paused",)), record)
             declaration = declarations.declare_resume(record, await self._records.read_servers(record))
             _require_acceptance(record, declaration, accepted=accept_loss or dry_run)
-            return await self._records.apply(record, declaration, owner, dry_run=dry_run)
+            return await self._records.apply(record, declaration, owner, reason, dry_run=dry_run)
 
         return await self._records.confirmed(cluster, attempt)
 
     async def adopt(
-        self, endpoint: InstanceKey, owner: str, epoch: int | None, *, accept_loss: bool, dry_run: bool
+        self,
+        endpoint: InstanceKey,
+        owner: str,
+        epoch: int | None,
+        *,
+        accept_loss: bool,
+        dry_run: bool,
+        reason: str = "",
     ) -> Outcome:
         """Accept a manually promoted server: make the other writers read-only, then record it as the primary.
 
@@ -86,7 +93,7 @@ class Roles:
             writers = (other.key for other in servers if other.writable and other.server_uuid in deposed)
             rivals = [key for key in writers if key not in stopped]
             if dry_run or not rivals:
-                return await self._records.apply(record, declaration, owner, dry_run=dry_run)
+                return await self._records.apply(record, declaration, owner, reason, dry_run=dry_run)
             for rival in rivals:
                 request = ChangeRequest(ChangeKind.SET_READ_ONLY, rival, keep_open=True, owner=owner)
                 if error := await self._records.app.requests.ensure(request):
