@@ -201,7 +201,7 @@ examples: setup default-lab ## Build the programs in examples/ and run them thro
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.examples $(LANGUAGES)
 
 pools: setup default-lab ## Run the Go connector, and HikariCP behind HAProxy, through switchovers; needs Go, Java and Maven
-	@cd clients/go && ../../$(BIN)/buf generate && go vet ./... && go build -o build/write ./cmd/write
+	@cd clients/go && ./generate.sh ../../$(BIN)/buf && go vet ./... && go test . && go build -o build/write ./cmd/write
 	@cd examples/hikari && mvn --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=build
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.examples.pools
 

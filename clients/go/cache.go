@@ -115,7 +115,7 @@ func (c *answerCache) read() (*answer, error) {
 // save writes an answer in the background, unless the file has it already.
 func (c *answerCache) save(newest answer) {
 	response := proto.CloneOf(newest.response)
-	response.Revision, response.Changed, response.Primary.Drain = 0, false, nil
+	response.Revision, response.Changed, response.ExpiringCredential, response.Primary.Drain = 0, false, nil, nil
 	if proto.Equal(response, c.saved.response) && newest.time.Sub(c.saved.time) < refreshCache {
 		return
 	}

@@ -22,9 +22,9 @@ type Config struct {
 	Cluster string
 	// Nodes are given as host:port, by default port 14053.
 	Nodes []string
-	// TLS has the authority of the nodes, and the certificate of this client; nil means plain text.
+	// TLS has the authority of the nodes, and the certificate of a client without a token; nil means plain text.
 	TLS *tls.Config
-	// Token is an optional bearer token. It requires TLS, except on loopback.
+	// Token is a bearer token. It requires TLS, except on loopback.
 	Token string
 	// Fallback lists all database servers of the cluster as host:port. While no node responds, they are checked
 	// together with the servers of the last answer.

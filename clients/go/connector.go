@@ -58,6 +58,8 @@ type Connector struct {
 	database *mysql.Config
 	stop     context.CancelFunc
 	conns    conns
+	// readers is set if this connector only serves reads for which there is no replica.
+	readers *ReplicaConnector
 	// probes are guarded by the lock of the follower.
 	probes map[string]*probe
 }
@@ -75,12 +77,16 @@ func (p *probe) isPending() bool {
 
 // NewConnector starts to follow a cluster, without waiting for a response. The address in database is not used.
 func NewConnector(config Config, database *mysql.Config) (*Connector, error) {
+	return newConnector(config, database, nil)
+}
+
+func newConnector(config Config, database *mysql.Config, readers *ReplicaConnector) (*Connector, error) {
 	config, err := config.normalized()
 	if err != nil {
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	c := &Connector{database: database.Clone(), stop: stop, probes: map[string]*probe{}}
+	c := &Connector{database: database.Clone(), stop: stop, readers: readers, probes: map[string]*probe{}}
 	c.conns = conns{owner: c, mu: &c.mu, open: map[*conn]struct{}{}}
 	c.start(ctx, config, func() {
 		c.conns.closeIf(func(connection *conn) bool { return connection.route != c.route || connection.isIdle })
@@ -149,15 +155,20 @@ func (c *Connector) openWithin(caller context.Context, wait time.Duration) (*con
 		c.await(paused, func() bool { return c.route != before })
 		endPause()
 	}
+	return nil, c.timeoutError(caller, ErrNoPrimary, wait, cause)
+}
+
+// timeoutError returns the error for a wait that has ended without a connection.
+func (c *Connector) timeoutError(caller context.Context, kind error, wait time.Duration, cause error) error {
 	switch {
 	case c.ctx.Err() != nil:
-		return nil, errClosed
+		return errClosed
 	case caller.Err() != nil:
-		return nil, fmt.Errorf("%w: %v", caller.Err(), cause)
+		return fmt.Errorf("%w: %v", caller.Err(), cause)
 	case errors.Is(cause, driver.ErrBadConn): // database/sql would repeat the whole wait.
 		cause = mysql.ErrInvalidConn
 	}
-	return nil, fmt.Errorf("%w of %s within %v: %w", ErrNoPrimary, c.config.Cluster, wait, cause)
+	return fmt.Errorf("%w of %s within %v: %w", kind, c.config.Cluster, wait, cause)
 }
 
 func (c *Connector) tryToOpen(ctx context.Context) (*conn, error) {
@@ -237,7 +248,7 @@ func (c *Connector) checkLogin(ctx context.Context, connection *conn) error {
 		current.staysReadOnly = false
 	case !c.drainEnd.IsZero():
 		return notYet{ErrSwitchover}
-	case !c.hasClosedWrites() && !current.staysReadOnly:
+	case !c.hasClosedWrites() && !current.staysReadOnly && c.readers == nil:
 		return notYet{readOnly{current}}
 	}
 	return nil
@@ -319,8 +330,11 @@ func (c *Connector) acceptsWork(connection *conn) bool {
 	return connection.route == c.route && !c.isDraining()
 }
 
-// check asks the server while no node responds, because nothing else then shows a switchover.
+// check also asks the server while no node responds, because nothing else then shows a switchover.
 func (c *Connector) check(ctx context.Context, connection *conn) error {
+	if c.readers != nil && !c.holds(c.readers.needsPrimary) {
+		return driver.ErrBadConn
+	}
 	if c.holds(func() bool { return c.isConfirmed() || c.hasClosedWrites() }) {
 		return nil
 	}

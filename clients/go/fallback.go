@@ -77,18 +77,21 @@ type lastPrimary struct {
 }
 
 func lastPrimaryOf(newest *answer) *lastPrimary {
-	primary := newest.response.GetPrimary()
+	response, primary := newest.response, newest.response.GetPrimary()
 	last := &lastPrimary{
 		endpoint:     primary.GetEndpoint(),
 		time:         newest.time,
 		serverUUID:   primary.GetServerUuid(),
 		writesClosed: primary.GetWritesClosed(),
+		members:      response.GetMembers(),
 	}
+	servers := slices.Clone(last.members)
 	for _, former := range primary.GetFormer() {
-		if former.GetEndpoint() != last.endpoint {
-			last.replaced = append(last.replaced, former.GetEndpoint())
-		}
+		servers = append(servers, former.GetEndpoint())
 	}
+	last.replaced = slices.DeleteFunc(servers, func(server string) bool {
+		return server == last.endpoint || slices.Contains(response.GetReplicas(), server)
+	})
 	return last
 }
 

@@ -50,8 +50,7 @@ type follower struct {
 	streams *streams
 	cache   *answerCache
 	// ctx ends when the connector is closed.
-	ctx     context.Context
-	started time.Time
+	ctx context.Context
 	// onChange is called under the lock for a new route, and when a drain begins.
 	onChange func()
 
@@ -63,13 +62,15 @@ type follower struct {
 	isTrusted  bool
 	drainIndex uint64
 	drainEnd   time.Time
+	// nextWarning is when an expiring credential is logged again.
+	nextWarning time.Time
 	// changed is closed and replaced with each new state.
 	changed chan struct{}
 }
 
 func (f *follower) start(ctx context.Context, config Config, onChange func()) {
 	f.ctx, f.config, f.onChange = ctx, config, onChange
-	f.started, f.changed = time.Now(), make(chan struct{})
+	f.changed = make(chan struct{})
 	if f.cache = startCache(ctx, config); f.cache != nil {
 		if cached := f.cache.load(); cached != nil {
 			f.take(cached)
@@ -135,6 +136,11 @@ func (f *follower) receive(response *consensusv1.WatchPrimaryResponse) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	primary := response.GetPrimary()
+	if credential := response.GetExpiringCredential(); credential != nil && time.Now().After(f.nextWarning) {
+		f.nextWarning = time.Now().Add(time.Hour)
+		go f.config.Logger.Warn("primacy: the credential "+credential.GetName()+" expires; replace it, or miss later failovers",
+			"time", credential.GetExpireTime().AsTime())
+	}
 	if err := f.checkEpoch(primary); err != nil {
 		return err
 	}
@@ -190,8 +196,8 @@ func (f *follower) take(newest *answer) {
 	primary, current := newest.response.GetPrimary(), f.route
 	f.answer, f.last, f.isTrusted = newest, lastPrimaryOf(newest), !newest.isCached
 	isSameEpoch := current != nil && current.clusterID == primary.GetClusterId() && current.epoch == primary.GetEpoch()
-	// The return of the nodes ends no transaction.
-	if current == nil || current.endpoint != primary.GetEndpoint() || (current.clusterID != "" && !isSameEpoch) {
+	// The return of the nodes ends no transaction. Nor does the first epoch of a single server, which had epoch 0.
+	if current == nil || current.endpoint != primary.GetEndpoint() || (current.epoch != 0 && !isSameEpoch) {
 		f.replaceRoute(primary.GetEndpoint())
 	}
 	if !newest.isCached && !isSameEpoch {
@@ -229,7 +235,7 @@ func (f *follower) isConfirmed() bool {
 
 // isStarting reports whether the first response may still arrive in time.
 func (f *follower) isStarting() bool {
-	return !f.hasResponse() && time.Since(f.started) < silence && !f.streams.haveFailedEverywhere()
+	return !f.hasResponse() && f.streams.isStarting()
 }
 
 // isDraining reports whether new transactions should wait.

@@ -38,21 +38,23 @@ type streams struct {
 
 	mu sync.Mutex
 	// problems has the last error of each node that fails.
-	problems map[string]error
+	problems         map[string]error
+	firstResponseDue time.Time
 }
 
 // start opens the streams, which end with the context.
 func (s *streams) start(ctx context.Context) {
-	s.problems = map[string]error{}
+	s.problems, s.firstResponseDue = map[string]error{}, time.Now().Add(silence)
 	for _, node := range s.config.Nodes {
 		go s.follow(ctx, node)
 	}
 }
 
-func (s *streams) haveFailedEverywhere() bool {
+// isStarting reports whether no response has been accepted yet, but one may still arrive in time.
+func (s *streams) isStarting() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.problems) == len(s.config.Nodes)
+	return time.Now().Before(s.firstResponseDue) && len(s.problems) < len(s.config.Nodes)
 }
 
 // whySilent has the last error of each node.
@@ -132,6 +134,7 @@ func (s *streams) report(node string, err error) {
 	_, wasFailing := s.problems[node]
 	if err == nil {
 		delete(s.problems, node)
+		s.firstResponseDue = time.Time{}
 	} else {
 		s.problems[node] = err
 	}

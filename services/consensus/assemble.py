@@ -119,8 +119,8 @@ def assemble(settings: ConsensusSettings, ports: ConsensusPorts) -> ConsensusSer
         version_stable_ns=nanoseconds(settings.version_stable),
     )
     audit, servers = AuditServicer(app), KnownServers(settings.discovery_endpoint, ports.open_channel)
-    group = GroupServicer(app, changes, settings.configuration())
     trust = ports.trust or MemberTrust(settings, ports.loop)
+    group = GroupServicer(app, changes, settings.configuration(), trust.of_api.expiring)
 
     def add_forwarded_servicers(server: grpc.aio.Server) -> None:
         consensus_pb2_grpc.add_GroupServiceServicer_to_server(group, server)

@@ -33,7 +33,7 @@ from services.shared.runtime.rpc import status
 from services.shared.runtime.rpc.authorization import RoleMissing
 from services.shared.runtime.rpc.trust_source import TrustSource
 from services.shared.runtime.security.callers import Caller, CallerCredentials
-from services.shared.runtime.security.identification import ANONYMOUS, Identity, LoopbackIdentities
+from services.shared.runtime.security.identification import ANONYMOUS, WITHOUT_CERTIFICATE, Identity, LoopbackIdentities
 from services.shared.runtime.security.roles import TOKEN_PREFIX, Role
 from services.shared.runtime.security.trust import CertificateRefused, TokenRefused, TrustOutdated, token_digest
 
@@ -87,7 +87,7 @@ class Authentication:
             raise Unauthenticated(
                 "present a client certificate, or a token (`primacy access token create`) as bearer token or password"
             )
-        return CallerCredentials(identity or Identity("anonymous"), connection.client, token)
+        return CallerCredentials(identity or WITHOUT_CERTIFICATE, connection.client, token)
 
     async def _identity(self, connection: Connection) -> Identity | None:
         """Return the identity that the transport proves; None for TLS without a certificate."""

@@ -8,7 +8,6 @@ import logging
 import socket
 import ssl
 import time
-from asyncio.sslproto import SSLProtocol
 from collections import Counter
 from collections.abc import Callable, Iterator
 from fnmatch import fnmatchcase
@@ -22,7 +21,7 @@ from cryptography import x509
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime.process import await_free
+from services.shared.runtime.listening import bind_listeners, read_tls_context
 from services.shared.runtime.security.certificates import names_in
 
 log = logging.getLogger(__name__)
@@ -32,15 +31,12 @@ CONNECTION: Final = "connection"
 MAX_CONNECTIONS: Final = 12_000
 MAX_OF_HOST: Final = 8_000
 """Maximum number of connections from one address, so that one client cannot take them all."""
-_BACKLOG: Final = 4_096
 _REQUEST_S: Final = 10.0
 """How long a client may take to send a request, with its body."""
 _STOP_GRACE_S: Final = 2
 _LOOK_S: Final = 1.0
 """Minimum interval between two checks of the TLS files."""
 _ESTABLISHED: Final = 1  # linux/tcp_states.h
-SSLProtocol.max_size = 16 << 10
-"""Read buffer of each connection with TLS: asyncio would allocate 256 KB, and so 3 GB for all connections."""
 
 
 class Connection:
@@ -145,21 +141,8 @@ class HttpListener:
         Raises:
             OSError: The address is in use or belongs to another host, or a TLS file cannot be read.
         """
-        await_free(host_port)
-        host, _, port = host_port.rpartition(":")
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        address = socket.getaddrinfo(host.strip("[]"), int(port), family, socket.SOCK_STREAM)[0][4]
-        self._sockets = [socket.create_server(address, family=family, backlog=_BACKLOG)]
+        self._sockets = bind_listeners(host_port, only_ipv4=bool(settings.bind))
         self.port: int = self._sockets[0].getsockname()[1]
-        # "All interfaces" means both IP versions, as for the other services: the name of a node may have either.
-        if address[0] == "::" or (address[0] == "0.0.0.0" and not settings.bind):  # noqa: S104
-            other_family = socket.AF_INET if family is socket.AF_INET6 else socket.AF_INET6
-            with contextlib.suppress(OSError):  # The kernel may lack IPv6.
-                self._sockets.append(socket.create_server(("", self.port), family=other_family, backlog=_BACKLOG))
-        # Connections inherit it. Headers and body are sent separately: without it, the body waits 40 ms for an
-        # acknowledgement. asyncio sets it only for sockets that it makes itself.
-        for listener in self._sockets:
-            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._settings = settings
         self._request_s = request_s
         self._stopping = asyncio.Event()
@@ -209,7 +192,7 @@ def tls_context(settings: GatewaySettings) -> ssl.SSLContext:
                 log.error("tls.unusable", extra={"problem": str(error)})
         connection.context = select(name)
 
-    first = _read(settings.tls_files)
+    first = read_tls_context(settings.tls_files)
     first.sni_callback = renew  # Called for each connection, with or without a name.
     return first
 
@@ -217,23 +200,13 @@ def tls_context(settings: GatewaySettings) -> ssl.SSLContext:
 def _selector(settings: GatewaySettings) -> Callable[[str | None], ssl.SSLContext]:
     """Return a function from the server name that a client sends to its context; raise `OSError` or `ValueError`."""
     authorities, _, certificate = settings.tls_files
-    of_node = _read(settings.tls_files)
+    of_node = read_tls_context(settings.tls_files)
     if settings.console_cert_file is None:
         return lambda _name: of_node
-    of_console = _read((authorities, settings.console_cert_file, settings.console_cert_file))
+    of_console = read_tls_context((authorities, settings.console_cert_file, settings.console_cert_file))
     own = [name.lower() for name in names_in(x509.load_pem_x509_certificate(certificate.read_bytes()))]
     return lambda name: of_console if name and not any(fnmatchcase(name.lower(), one) for one in own) else of_node
 
 
 def _changes(files: tuple[Path, ...]) -> list[int]:
     return [file.stat().st_mtime_ns for file in files]
-
-
-def _read(files: tuple[Path, Path, Path]) -> ssl.SSLContext:
-    authorities, key, certificate = files
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.load_cert_chain(certificate, key)
-    context.load_verify_locations(authorities)
-    context.verify_mode = ssl.CERT_OPTIONAL
-    return context

@@ -221,6 +221,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
             trust=trust,
             audit=to_consensus(settings.consensus_endpoint, settings),
             discovery_endpoint=settings.discovery_endpoint,
+            admits_tokens=True,
             relay_to={
                 "discovery": settings.discovery_endpoint,
                 "analysis": settings.analysis_endpoint,

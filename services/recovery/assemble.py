@@ -24,6 +24,7 @@ from primacy.recovery.v1 import (
     notification_pb2_grpc,
     planned_work_pb2_grpc,
     recovery_pb2_grpc,
+    replica_pb2_grpc,
     report_pb2_grpc,
     topology_pb2_grpc,
 )
@@ -52,6 +53,7 @@ from services.recovery.api.recovery_server import (
     carrying,
     topology_servicer,
 )
+from services.recovery.api.replica_server import REPLICA_SERVICE_NAME, ReplicaServicer
 from services.recovery.api.report_server import REPORT_SERVICE_NAME, ReportServicer, keep_saved, load_recorder
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.discovery import DiscoveryClient
@@ -131,6 +133,7 @@ log = logging.getLogger(__name__)
 _AGAIN_S: Final = 5.0
 _SERVICES: Final = (
     SERVICE_NAME,
+    REPLICA_SERVICE_NAME,
     TOPOLOGY_SERVICE_NAME,
     CLUSTER_SERVICE_NAME,
     PLANNED_WORK_SERVICE_NAME,
@@ -402,6 +405,7 @@ class _Parts:
         health_pb2_grpc.add_HealthServiceServicer_to_server(health, server)
         event_pb2_grpc.add_EventServiceServicer_to_server(EventServicer(self.events), server)
         server.add_generic_rpc_handlers([cluster_list_handler(self.health, self.monitoring.list_clusters)])
+        replica_pb2_grpc.add_ReplicaServiceServicer_to_server(ReplicaServicer(self.state, self.policies), server)
         node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(reports, server)
         notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server)
         periods = ReportServicer(self.state, self.health, self.group.peer_channels)

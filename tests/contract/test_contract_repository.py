@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 from primacy.consensus.v1 import primary_pb2
+from primacy.recovery.v1 import replica_pb2
 
 from tests.contract.tools import ROOT
 
@@ -157,12 +158,14 @@ def test_only_recovery_imports_the_statements_that_change_a_server(service: str)
     assert [path for path in files if imports.search(path.read_text(encoding="utf-8"))] == []
 
 
-def test_the_tracked_go_messages_have_the_fields_of_the_contract() -> None:
-    go = (ROOT / "clients/go/internal/consensusv1/primary.pb.go").read_text(encoding="utf-8")
-    messages = primary_pb2.DESCRIPTOR.message_types_by_name.values()
+@pytest.mark.parametrize(("file", "stubs"), [("consensusv1/primary", primary_pb2), ("recoveryv1/replica", replica_pb2)])
+def test_the_tracked_go_messages_have_the_fields_of_the_contract(file, stubs) -> None:
+    go = (ROOT / f"clients/go/internal/{file}.pb.go").read_text(encoding="utf-8")
+    assert stubs.DESCRIPTOR.package not in go, "a program that also has stubs of the API would panic"
+    messages = stubs.DESCRIPTOR.message_types_by_name.values()
     fields = [(str(field.number), field.name) for message in messages for field in message.fields]
     generated = re.findall(r'`protobuf:"\w+,(\d+),\w+,name=(\w+)', go)
-    assert sorted(generated) == sorted(fields), "run `buf generate` in clients/go"
+    assert sorted(generated) == sorted(fields), "run clients/go/generate.sh"
 
 
 def test_each_proto_has_the_go_package_of_its_folder() -> None:

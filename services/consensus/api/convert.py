@@ -37,9 +37,11 @@ from services.consensus.core.state.recovery_record import Acknowledgement, Hold,
 from services.consensus.lease_holders import Validity
 from services.shared.group.convert import closure_from_proto, drain_to_proto, pause_from_proto
 from services.shared.group.record import MAX_POSITION, Closure, EffectKind
-from services.shared.mapping import duration_from_proto, mapping, milliseconds_to_time
+from services.shared.mapping import duration_from_proto, mapping, milliseconds_to_time, time_to_proto
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.rpc.requests import key_from_request
+from services.shared.runtime.rpc.status import shown
+from services.shared.runtime.security.expiry import Lifetime
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
@@ -423,3 +425,8 @@ def recovery_to_proto(recovery: RecoveryRecord) -> journal_pb2.RecoveryRecord:
 
 def nanoseconds_to_proto(nanoseconds: int) -> duration_pb2.Duration:
     return duration_pb2.Duration(seconds=nanoseconds // 1_000_000_000, nanos=nanoseconds % 1_000_000_000)
+
+
+def expiring_credential_to_proto(credential: Lifetime, host: str = "") -> primary_pb2.ExpiringCredential:
+    expiry = time_to_proto(credential.expire_time)
+    return primary_pb2.ExpiringCredential(name=shown(credential.name), expire_time=expiry, host=host)

@@ -6,21 +6,23 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import starmap
 from typing import Any, Final
 
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 
 from services.consensus.api import convert_group as convert
-from services.consensus.api.convert import duration_from_request
+from services.consensus.api.convert import duration_from_request, expiring_credential_to_proto
 from services.consensus.api.convert_group import status_to_proto
 from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.model import Configuration
 from services.consensus.group_changes import GroupChange, GroupChanges
-from services.shared.runtime.clock import until_tick_s
+from services.shared.runtime.clock import until_tick_s, wall_now
 from services.shared.runtime.errors import RequestIdReused
 from services.shared.runtime.rpc.progress import PROGRESS_S
 from services.shared.runtime.rpc.requests import digest_of, fields_from_request
+from services.shared.runtime.security.expiry import ExpiringCredentials
 
 _MAX_REQUEST_IDS: Final = 1_000
 
@@ -28,11 +30,14 @@ _MAX_REQUEST_IDS: Final = 1_000
 class GroupServicer(pb_grpc.GroupServiceServicer):
     """Membership, version and leadership of the Raft group."""
 
-    def __init__(self, app: ConsensusApp, changes: GroupChanges, listed: Configuration) -> None:
+    def __init__(
+        self, app: ConsensusApp, changes: GroupChanges, listed: Configuration, expiring: ExpiringCredentials
+    ) -> None:
         """Bind the use cases; `listed` are the members in the settings."""
         self._listed = listed
         self._app = app
         self._changes = changes
+        self._expiring = expiring
         self._digests: dict[str, str] = {}
 
     @contextmanager
@@ -49,7 +54,9 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
             self._digests = dict([*self._digests.items(), (request_id, digest)][-_MAX_REQUEST_IDS:])
 
     async def GetStatus(self, request: pb.GetStatusRequest, context: Any) -> pb.GetStatusResponse:
-        return status_to_proto(self._app, self._listed)
+        status = status_to_proto(self._app, self._listed)
+        status.expiring_credentials.extend(starmap(expiring_credential_to_proto, self._expiring.in_use(wall_now())))
+        return status
 
     async def WatchLeader(self, request: pb.WatchLeaderRequest, context: Any) -> AsyncIterator[pb.WatchLeaderResponse]:
         loop = self._app.loop

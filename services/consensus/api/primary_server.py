@@ -22,7 +22,9 @@ from services.shared.runtime.clock import monotonic_s, wall_clock_ms
 from services.shared.runtime.errors import ClusterUnknown, DomainError, NoLeader, NotLeader
 from services.shared.runtime.rpc.paging import page_of
 from services.shared.runtime.rpc.progress import PROGRESS_S
+from services.shared.runtime.security.callers import current_caller
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 
 _STALE_NS: Final = 1_000_000_000
 """A member without contact to a leader for longer may not know the last primaries. An election takes 0.3 s."""
@@ -112,6 +114,8 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
         self, request: pb.WatchPrimaryRequest, context: Any
     ) -> AsyncIterator[pb.WatchPrimaryResponse]:
         cluster = convert.text_from_request(request.cluster, "cluster")
+        credential = current_caller().expiring
+        expiring = None if credential is None else convert.expiring_credential_to_proto(credential)
         await self._quorum.confirm()
         single = None
         while True:
@@ -120,12 +124,26 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
                 break
             last, single = single, await self._single_server(cluster)
             revision = self._app.loop.machine.mark.applied_index
-            yield pb.WatchPrimaryResponse(primary=single, changed=single != last, revision=revision)
+            yield pb.WatchPrimaryResponse(
+                primary=single,
+                changed=single != last,
+                revision=revision,
+                members=[single.endpoint],
+                expiring_credential=expiring,
+            )
             await asyncio.sleep(PROGRESS_S)
             await self._quorum.require_recent()
         while True:
             revision, drain = self._app.loop.machine.mark.applied_index, self._drain_of(primary)
-            yield pb.WatchPrimaryResponse(primary=self._named(primary), changed=changed, revision=revision)
+            members = self._app.loop.machine.clusters.get(primary.cluster_id).members
+            yield pb.WatchPrimaryResponse(
+                primary=self._named(primary),
+                changed=changed,
+                revision=revision,
+                members=[member.endpoint for member in members],
+                replicas=[member.endpoint for member in members if member.role is Role.REPLICA],
+                expiring_credential=expiring,
+            )
             if not await self._changes_within(primary, drain, PROGRESS_S):
                 await self._quorum.require_recent()
             machine, previous = self._app.loop.machine, primary

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import combinations
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition, LostDataCenter
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import consensus_pb2, primary_pb2
 from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 
 from services.recovery.core.model import advised
@@ -26,12 +26,12 @@ from services.recovery.health.verdict import DATA_CENTER_LOST, NODE_DOWN, build_
 from services.shared.advice.advice import Advice, Request, RunSql, by_hand
 from services.shared.advice.convert import advice_from_proto
 from services.shared.registry.items import Registry, author, moment
+from services.shared.runtime.security.expiry import RENEW_WITHIN
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import STALE_AFTER
 
 NO_QUORUM: Final = "no-quorum"
 _DISK_NEARLY_FULL: Final = "node-disk-nearly-full"
-RENEW_WITHIN: Final = timedelta(days=14)
 
 report_not_ready: Final = partial(build_problem, Condition.TYPE_FAILOVER_READY)
 _report_not_monitored: Final = partial(build_problem, Condition.TYPE_MONITORED)
@@ -220,6 +220,14 @@ def find_member_problems(node: str, status: consensus_pb2.GetStatusResponse) -> 
         yield _report_not_serving(
             f"member-{name.lower().replace('_', '-')}", f"the consensus service on {node} {evidence}", advice
         )
+    yield from map(_report_expiring_credential, status.expiring_credentials)
+
+
+def _report_expiring_credential(credential: primary_pb2.ExpiringCredential) -> Condition:
+    expiry = moment(credential.expire_time.ToDatetime(UTC))
+    evidence = f"a client at {credential.host} uses {credential.name}, which expires at {expiry}"
+    advice = "give that client a new certificate or token; an application without one misses failovers"
+    return build_problem(Condition.TYPE_CERTIFICATES, "client-credential-expires", evidence, advice)
 
 
 def find_certificate_problems(
@@ -254,7 +262,8 @@ def assess_group(
         ),
         *_find_coverage_problems(view, cluster_ids),
         *_find_automation_problems(view, leader, registry, paused_until),
-        *(reported for report in view.reports for reported in report.problems),
+        # Every node reports the same expiring credential.
+        *{(cause.reason, cause.evidence): cause for report in view.reports for cause in report.problems}.values(),
         *(cause for report in view.reports for cause in find_update_problems(report.node, view.routers_of(report))),
         *find_uninformed_routers(view.routers),
         *_find_silent_nodes(view),

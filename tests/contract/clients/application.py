@@ -5,6 +5,7 @@ and each prints one line with its `id`:
 
 - `write` inserts the row `id` in a transaction, and returns `port`, or `error` and whether the transaction `was_open`.
 - `select` returns the `port` of a connection to the primary, or `error`.
+- `read` does the same for a connection to the replicas, with the setting `max_lag_s`.
 - `primary` returns `endpoint`, `epoch` and `age_s`, if a node has reported them.
 """
 
@@ -16,9 +17,9 @@ import os
 import sys
 import threading
 
-from primacy.client import NoPrimary, PrimaryFollower
+from primacy.client import NoPrimary, PrimaryFollower, Tls
 from primacy.client.logins import parse_endpoint
-from primacy.client.sqlalchemy import follow_primary
+from primacy.client.sqlalchemy import follow_primary, follow_replicas
 from sqlalchemy import URL, create_engine, text
 from sqlalchemy.exc import OperationalError
 
@@ -61,12 +62,17 @@ def main(settings):
     url = URL.create("mysql+pymysql", settings["user"], settings["password"], database="app")
     addresses = {server: parse_endpoint(address) for server, address in settings["addresses"].items()}
     printing = threading.Lock()
-    with PrimaryFollower(settings["cluster"], settings["nodes"], token=settings["token"]) as follower:
-        engine = create_engine(url)
-        follow_primary(engine, follower, fallback=settings["fallback"], wait_s=settings["wait_s"], addresses=addresses)
+    tls = Tls(settings["ca_file"]) if settings["ca_file"] else None
+    with PrimaryFollower(settings["cluster"], settings["nodes"], tls=tls, token=settings["token"]) as follower:
+        engine, readers = create_engine(url), create_engine(url)
+        options = {"fallback": settings["fallback"], "wait_s": settings["wait_s"], "addresses": addresses}
+        follow_primary(engine, follower, **options)
+        if settings["max_lag_s"]:
+            follow_replicas(readers, follower, max_lag_s=settings["max_lag_s"], **options)
         commands = {
             "write": lambda row: write(engine, row),
             "select": lambda _: select_port(engine),
+            "read": lambda _: select_port(readers),
             "primary": lambda _: describe_primary(follower),
         }
 

@@ -63,6 +63,18 @@ class Applications:
         """Check that no library gets a connection, and that each names the cause."""
         replies = await self.call(command)
         assert all(cause in reply.get("error", "") and not reply.get("was_open") for reply in replies.values()), replies
+        return True
+
+    async def read_only_from(self, *servers):
+        """Wait until many reads in a row reach no other server. No read may fail meanwhile."""
+
+        async def have_moved():
+            replies = [reply for both in await asyncio.gather(*map(self.call, ["read"] * 6)) for reply in both.values()]
+            if errors := [reply["error"] for reply in replies if "error" in reply]:
+                raise RuntimeError(errors)
+            return {reply["port"] for reply in replies} <= {server.port for server in servers}
+
+        await eventually(have_moved, within=60, message=self.logs)
 
     async def follow(self, server):
         async def have_answer():
@@ -109,7 +121,7 @@ class Libraries:
         settings = {
             **{"cluster": "shop", "user": account.user, "password": account.password, "token": "", "ca_file": ""},
             **{"nodes": list(nodes), "fallback": [getattr(server, "endpoint", server) for server in fallback]},
-            **{"wait_s": PATIENT_S, "addresses": {}, **others},
+            **{"wait_s": PATIENT_S, "addresses": {}, "max_lag_s": 0, **others},
         }
         applications = []
         with contextlib.ExitStack() as processes:

@@ -3,15 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+from datetime import timedelta
+from functools import partial
 
+import grpc
 import pytest
+from primacy.client import PrimaryFollower, Tls
+from primacy.consensus.v1.access_pb2 import SetBearerTokenRequest
+from primacy.consensus.v1.access_pb2_grpc import AccessServiceStub
+from primacy.recovery.v1.health_pb2 import GetHealthRequest
+from primacy.recovery.v1.health_pb2_grpc import HealthServiceStub
+from primacy.recovery.v1.replica_pb2 import GetReplicasRequest
+from primacy.recovery.v1.replica_pb2_grpc import ReplicaServiceStub
 
 from lab import Flavor
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority
 from lab.nodes.outcome import assert_failed_over, ended_recovery
 from lab.nodes.suite import Suite
 from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.security.trust import token_digest
 
-pytestmark = [pytest.mark.mysql, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 NAMED = {"PRIMACY_DISCOVERY_LABELS_QUERY": "SELECT 'shop' AS cluster_alias"}
 REFUSING_S = 4
 
@@ -24,12 +39,14 @@ async def rows_of(server):
     return {row["id"] for row in await server.query("SELECT id FROM app.writes")}
 
 
+@pytest.mark.mysql
 @pytest.mark.parametrize("flavor", Flavor)
 async def test_failover_and_a_start_without_nodes_that_has_missed_it(lab, libraries, tmp_path, flavor):
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
     old = fleet.primary
     async with Suite(fleet, tmp_path / "suite", nodes=1, asynchronous=True, settings=NAMED) as suite:
         await suite.settled(fleet)
+        await suite.caught_up()
         nodes = ports_of(suite)
         await libraries.remember(fleet, nodes, old)
         missed = {file: file.read_bytes() for file in libraries.cache_files()}
@@ -53,28 +70,96 @@ async def test_failover_and_a_start_without_nodes_that_has_missed_it(lab, librar
     async with libraries.started(fleet, nodes) as applications:
         await applications.reach(new)
 
-    def miss_the_failover():
-        for file, content in missed.items():
-            file.write_bytes(content)
-
-    miss_the_failover()
-    async with libraries.started(fleet, nodes, fallback=fleet) as applications:
+    for file, content in missed.items():  # There is no fallback list: the cached answer names the servers.
+        file.write_bytes(content)
+    async with libraries.started(fleet, nodes) as applications:
         await applications.reach(new)
 
     await old.start("--read-only=OFF")
     before = await rows_of(old)
-    async with libraries.started(fleet, nodes, fallback=fleet, wait_s=REFUSING_S) as applications:
+    async with libraries.started(fleet, nodes, wait_s=REFUSING_S) as applications:
         await applications.fail("several servers are writable")
     await old.execute("SET GLOBAL read_only = ON")
-    async with libraries.started(fleet, nodes, fallback=fleet) as applications:
+    async with libraries.started(fleet, nodes) as applications:
         await applications.reach(new)
 
     await old.restart()
     await new.shutdown()
-    async with libraries.started(fleet, nodes, fallback=fleet, wait_s=REFUSING_S) as applications:
+    async with libraries.started(fleet, nodes, wait_s=REFUSING_S) as applications:
         await applications.fail("another server may have been promoted")
     assert await rows_of(old) == before
 
     await old.execute("SET GLOBAL read_only = OFF")  # How a person decides, although the value stays the same.
-    async with libraries.started(fleet, nodes, fallback=fleet) as applications:
+    async with libraries.started(fleet, nodes) as applications:
         await applications.reach(old)
+
+
+@pytest.mark.mariadb
+async def test_reads_go_to_replicas_within_the_lag_and_otherwise_to_the_primary(lab, libraries, tmp_path):
+    fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB)
+    primary, first, second = fleet
+    settings = {**NAMED, "PRIMACY_DISCOVERY_POLL": "1s"}
+    async with Suite(fleet, tmp_path / "suite", nodes=1, asynchronous=True, settings=settings) as suite:
+        await suite.settled(fleet)
+        replicas = ReplicaServiceStub(suite.node(1).channel(Service.RECOVERY))
+
+        async def list_fit(**request):
+            route = (await replicas.GetReplicas(GetReplicasRequest(cluster="shop", **request), timeout=30)).route
+            return {replica.port for replica in route.replicas}
+
+        async with libraries.started(fleet, ports_of(suite), max_lag_s=2, wait_s=10) as applications:
+            await applications.read_only_from(first, second)
+
+            await first.execute("STOP SLAVE", "CHANGE MASTER TO MASTER_DELAY = 3600", "START SLAVE")
+            await applications.reach(primary)
+            await applications.read_only_from(second)
+            assert await list_fit(max_lag=timedelta(hours=2)) == {first.port, second.port}
+
+            second.kill()
+            await second.shutdown()
+            await applications.reach(primary, "read")  # Before any node can have reported it.
+            await suite.set_policy(read_from_primary=False)
+            await eventually(partial(applications.fail, "does not let reads go to the primary", "read"), within=90)
+
+            await suite.set_policy()
+            await first.execute("STOP SLAVE", "CHANGE MASTER TO MASTER_DELAY = 0", "START SLAVE")
+            await applications.read_only_from(first)
+
+            for request, code in ((("shpo", 1), "NOT_FOUND"), (("shop", -1), "INVALID_ARGUMENT")):
+                with pytest.raises(grpc.aio.AioRpcError, match=code):
+                    await replicas.GetReplicas(GetReplicasRequest(cluster=request[0], max_lag={"seconds": request[1]}))
+
+            suite.node(1).kill()
+            await applications.read_only_from(primary)
+
+
+@pytest.mark.mariadb
+async def test_token_suffices_and_a_certificate_in_use_warns_before_it_expires(lab, libraries, tmp_path, caplog):
+    fleet, authority = await lab.deploy("p -> r1", flavor=Flavor.MARIADB), Authority(tmp_path / "certificates")
+    own = authority.issue("node1", valid_for=timedelta(days=365))
+    files = {"tls_cert_file": own.cert, "tls_key_file": own.key, "tls_ca_file": own.ca}
+    settings = {**NAMED, **{f"PRIMACY_ALL_{name.upper()}": str(file) for name, file in files.items()}}
+    async with (
+        Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite,
+        open_channel(ports_of(suite)[0], ServiceSettings(**files)) as channel,
+    ):
+        soon = partial(eventually, within=90, retry_on=grpc.aio.AioRpcError, message=suite.logs)
+        token = SetBearerTokenRequest(holder="shop", role="viewer", digest=token_digest("s3cret"))
+        await soon(lambda: AccessServiceStub(channel).SetBearerToken(token, timeout=30))
+        tls = {"ca_file": str(own.ca), "max_lag_s": 10}
+        async with libraries.started(fleet, ports_of(suite), token="s3cret\n", **tls) as applications:
+            await applications.reach(fleet.primary)
+            await applications.read_only_from(fleet["r1"])
+        async with libraries.started(fleet, ports_of(suite), token="wrong", **tls) as applications:
+            await applications.log("the bearer token is not known")
+
+        async def find_warning():
+            health = await HealthServiceStub(channel).GetHealth(GetHealthRequest(), timeout=30)
+            return [cause.evidence for cause in health.fleet.conditions if cause.reason == "client-credential-expires"]
+
+        assert await find_warning() == []
+        old = authority.issue("shop", valid_for=timedelta(minutes=10))
+        with PrimaryFollower("shop", ports_of(suite), tls=Tls(old.ca, old.cert, old.key), cache=False):
+            (evidence,) = await soon(find_warning)
+        assert evidence.startswith("a client at 127.0.0.1 uses cert:shop, which expires at ")
+        assert "the credential cert:shop expires" in caplog.text

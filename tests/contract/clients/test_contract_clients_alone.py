@@ -167,3 +167,28 @@ async def test_closed_writes_allow_reads_also_without_nodes(fleet, libraries, no
     for node.is_failing in (False, True):
         async with libraries.started(fleet, nodes, wait_s=3600) as applications:
             await applications.reach(primary, "select")
+
+
+async def test_first_epoch_of_a_single_server_keeps_its_connections(fleet, libraries, node):
+    primary = fleet.primary
+
+    async def list_sessions():
+        return await primary.query("SELECT id FROM information_schema.processlist WHERE user = 'app' ORDER BY id")
+
+    async def have_first_epoch():
+        return all(reply["epoch"] == 1 for reply in (await applications.call("primary")).values())
+
+    node.publish(primary.endpoint, epoch=0, revision=1)
+    async with libraries.started(fleet, [node.endpoint]) as applications:
+        await applications.reach(primary)
+        sessions = await list_sessions()
+        node.publish(primary.endpoint, epoch=1, revision=2)
+        await eventually(have_first_epoch, within=60)
+        await applications.reach(primary)
+        assert await list_sessions() == sessions
+
+
+async def test_expiring_credential_is_logged(fleet, libraries, node):
+    node.publish(fleet.primary.endpoint, epoch=1, revision=1, expiring="token:shop")
+    async with libraries.started(fleet, [node.endpoint]) as applications:
+        await applications.log("the credential token:shop expires")

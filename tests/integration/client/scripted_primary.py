@@ -50,6 +50,7 @@ class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
         publish_time: int = 0,
         former: str = "",
         writes_closed: bool = False,
+        expiring: str = "",
     ) -> None:
         """Replace the primary; without `notify`, only new streams get it."""
         host, _, port = endpoint.rpartition(":")
@@ -59,6 +60,8 @@ class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
             primary.former.add(endpoint=former)
         with self._changed:
             self._response = primary_pb2.WatchPrimaryResponse(primary=primary, revision=revision, changed=notify)
+            if expiring:
+                self._response.expiring_credential.name = expiring
             self._changed.notify_all()
 
     def has_renewed(self, count: int) -> Callable[[], bool]:

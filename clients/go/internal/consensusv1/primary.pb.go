@@ -4,7 +4,7 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        (unknown)
-// source: primacy/consensus/v1/primary.proto
+// source: primacy/client/primary.proto
 
 package consensusv1
 
@@ -36,7 +36,8 @@ type Primary struct {
 	Endpoint string `protobuf:"bytes,3,opt,name=endpoint,proto3" json:"endpoint,omitempty"`
 	// Its server UUID.
 	ServerUuid string `protobuf:"bytes,4,opt,name=server_uuid,json=serverUuid,proto3" json:"server_uuid,omitempty"`
-	// Increases with every change of the primary, and after a restore of the group; it never decreases.
+	// Increases with every change of the primary, and after a restore of the group; it never decreases. 0: a single
+	// server whose cluster has no name. It is not published, so only `GetPrimary` and `WatchPrimary` return it.
 	Epoch uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// When it was published, by the leader's clock.
 	PublishTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=publish_time,json=publishTime,proto3" json:"publish_time,omitempty"`
@@ -65,7 +66,7 @@ type Primary struct {
 
 func (x *Primary) Reset() {
 	*x = Primary{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[0]
+	mi := &file_primacy_client_primary_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -77,7 +78,7 @@ func (x *Primary) String() string {
 func (*Primary) ProtoMessage() {}
 
 func (x *Primary) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[0]
+	mi := &file_primacy_client_primary_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -90,7 +91,7 @@ func (x *Primary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Primary.ProtoReflect.Descriptor instead.
 func (*Primary) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{0}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *Primary) GetClusterId() string {
@@ -213,7 +214,7 @@ type Subcluster struct {
 
 func (x *Subcluster) Reset() {
 	*x = Subcluster{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[1]
+	mi := &file_primacy_client_primary_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -225,7 +226,7 @@ func (x *Subcluster) String() string {
 func (*Subcluster) ProtoMessage() {}
 
 func (x *Subcluster) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[1]
+	mi := &file_primacy_client_primary_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -238,7 +239,7 @@ func (x *Subcluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subcluster.ProtoReflect.Descriptor instead.
 func (*Subcluster) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{1}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *Subcluster) GetName() string {
@@ -279,7 +280,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[2]
+	mi := &file_primacy_client_primary_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -291,7 +292,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[2]
+	mi := &file_primacy_client_primary_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -304,7 +305,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{2}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Drain) GetLogIndex() uint64 {
@@ -343,7 +344,7 @@ type FormerPrimary struct {
 
 func (x *FormerPrimary) Reset() {
 	*x = FormerPrimary{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[3]
+	mi := &file_primacy_client_primary_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -355,7 +356,7 @@ func (x *FormerPrimary) String() string {
 func (*FormerPrimary) ProtoMessage() {}
 
 func (x *FormerPrimary) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[3]
+	mi := &file_primacy_client_primary_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -368,7 +369,7 @@ func (x *FormerPrimary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FormerPrimary.ProtoReflect.Descriptor instead.
 func (*FormerPrimary) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{3}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *FormerPrimary) GetEndpoint() string {
@@ -405,7 +406,7 @@ type GetPrimaryRequest struct {
 
 func (x *GetPrimaryRequest) Reset() {
 	*x = GetPrimaryRequest{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[4]
+	mi := &file_primacy_client_primary_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -417,7 +418,7 @@ func (x *GetPrimaryRequest) String() string {
 func (*GetPrimaryRequest) ProtoMessage() {}
 
 func (x *GetPrimaryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[4]
+	mi := &file_primacy_client_primary_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -430,7 +431,7 @@ func (x *GetPrimaryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPrimaryRequest.ProtoReflect.Descriptor instead.
 func (*GetPrimaryRequest) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{4}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetPrimaryRequest) GetCluster() string {
@@ -460,7 +461,7 @@ type GetPrimaryResponse struct {
 
 func (x *GetPrimaryResponse) Reset() {
 	*x = GetPrimaryResponse{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[5]
+	mi := &file_primacy_client_primary_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -472,7 +473,7 @@ func (x *GetPrimaryResponse) String() string {
 func (*GetPrimaryResponse) ProtoMessage() {}
 
 func (x *GetPrimaryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[5]
+	mi := &file_primacy_client_primary_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -485,7 +486,7 @@ func (x *GetPrimaryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPrimaryResponse.ProtoReflect.Descriptor instead.
 func (*GetPrimaryResponse) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{5}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetPrimaryResponse) GetPrimary() *Primary {
@@ -514,7 +515,7 @@ type WatchPrimaryRequest struct {
 
 func (x *WatchPrimaryRequest) Reset() {
 	*x = WatchPrimaryRequest{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[6]
+	mi := &file_primacy_client_primary_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -526,7 +527,7 @@ func (x *WatchPrimaryRequest) String() string {
 func (*WatchPrimaryRequest) ProtoMessage() {}
 
 func (x *WatchPrimaryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[6]
+	mi := &file_primacy_client_primary_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -539,7 +540,7 @@ func (x *WatchPrimaryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPrimaryRequest.ProtoReflect.Descriptor instead.
 func (*WatchPrimaryRequest) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{6}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *WatchPrimaryRequest) GetCluster() string {
@@ -557,14 +558,21 @@ type WatchPrimaryResponse struct {
 	// This is the first message, or the primary was replaced since the previous one.
 	Changed bool `protobuf:"varint,2,opt,name=changed,proto3" json:"changed,omitempty"`
 	// Log index of this state. Among streams that are open at the same time, the highest revision is the newest.
-	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// All servers of the cluster (`host:port`), including the primary; empty = not known yet. A client that starts while
+	// no node responds can check on them whether it has missed a failover.
+	Members []string `protobuf:"bytes,4,rep,name=members,proto3" json:"members,omitempty"`
+	// Those of them that have the role of a replica. The others are the primary, or must not become it as they are.
+	Replicas []string `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	// Present if the certificate or the token of this call expires soon.
+	ExpiringCredential *ExpiringCredential `protobuf:"bytes,6,opt,name=expiring_credential,json=expiringCredential,proto3" json:"expiring_credential,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *WatchPrimaryResponse) Reset() {
 	*x = WatchPrimaryResponse{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[7]
+	mi := &file_primacy_client_primary_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -576,7 +584,7 @@ func (x *WatchPrimaryResponse) String() string {
 func (*WatchPrimaryResponse) ProtoMessage() {}
 
 func (x *WatchPrimaryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[7]
+	mi := &file_primacy_client_primary_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -589,7 +597,7 @@ func (x *WatchPrimaryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPrimaryResponse.ProtoReflect.Descriptor instead.
 func (*WatchPrimaryResponse) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{7}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *WatchPrimaryResponse) GetPrimary() *Primary {
@@ -613,6 +621,91 @@ func (x *WatchPrimaryResponse) GetRevision() uint64 {
 	return 0
 }
 
+func (x *WatchPrimaryResponse) GetMembers() []string {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *WatchPrimaryResponse) GetReplicas() []string {
+	if x != nil {
+		return x.Replicas
+	}
+	return nil
+}
+
+func (x *WatchPrimaryResponse) GetExpiringCredential() *ExpiringCredential {
+	if x != nil {
+		return x.ExpiringCredential
+	}
+	return nil
+}
+
+// A certificate or a token that is in use, and expires within 14 days and within the last fifth of its life.
+type ExpiringCredential struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its name with its kind: `cert:shop` or `token:shop`.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// When it expires.
+	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	// The address from which it was last used.
+	Host          string `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExpiringCredential) Reset() {
+	*x = ExpiringCredential{}
+	mi := &file_primacy_client_primary_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExpiringCredential) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExpiringCredential) ProtoMessage() {}
+
+func (x *ExpiringCredential) ProtoReflect() protoreflect.Message {
+	mi := &file_primacy_client_primary_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExpiringCredential.ProtoReflect.Descriptor instead.
+func (*ExpiringCredential) Descriptor() ([]byte, []int) {
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ExpiringCredential) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ExpiringCredential) GetExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpireTime
+	}
+	return nil
+}
+
+func (x *ExpiringCredential) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
 // Request of `ListPrimaries`.
 type ListPrimariesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -626,7 +719,7 @@ type ListPrimariesRequest struct {
 
 func (x *ListPrimariesRequest) Reset() {
 	*x = ListPrimariesRequest{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[8]
+	mi := &file_primacy_client_primary_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -638,7 +731,7 @@ func (x *ListPrimariesRequest) String() string {
 func (*ListPrimariesRequest) ProtoMessage() {}
 
 func (x *ListPrimariesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[8]
+	mi := &file_primacy_client_primary_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -651,7 +744,7 @@ func (x *ListPrimariesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPrimariesRequest.ProtoReflect.Descriptor instead.
 func (*ListPrimariesRequest) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{8}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListPrimariesRequest) GetPageSize() uint32 {
@@ -683,7 +776,7 @@ type ListPrimariesResponse struct {
 
 func (x *ListPrimariesResponse) Reset() {
 	*x = ListPrimariesResponse{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[9]
+	mi := &file_primacy_client_primary_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -695,7 +788,7 @@ func (x *ListPrimariesResponse) String() string {
 func (*ListPrimariesResponse) ProtoMessage() {}
 
 func (x *ListPrimariesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[9]
+	mi := &file_primacy_client_primary_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -708,7 +801,7 @@ func (x *ListPrimariesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPrimariesResponse.ProtoReflect.Descriptor instead.
 func (*ListPrimariesResponse) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{9}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListPrimariesResponse) GetPrimaries() []*Primary {
@@ -741,7 +834,7 @@ type WatchPrimariesRequest struct {
 
 func (x *WatchPrimariesRequest) Reset() {
 	*x = WatchPrimariesRequest{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[10]
+	mi := &file_primacy_client_primary_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -753,7 +846,7 @@ func (x *WatchPrimariesRequest) String() string {
 func (*WatchPrimariesRequest) ProtoMessage() {}
 
 func (x *WatchPrimariesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[10]
+	mi := &file_primacy_client_primary_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -766,7 +859,7 @@ func (x *WatchPrimariesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPrimariesRequest.ProtoReflect.Descriptor instead.
 func (*WatchPrimariesRequest) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{10}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{11}
 }
 
 // Response of `WatchPrimaries`.
@@ -788,7 +881,7 @@ type WatchPrimariesResponse struct {
 
 func (x *WatchPrimariesResponse) Reset() {
 	*x = WatchPrimariesResponse{}
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[11]
+	mi := &file_primacy_client_primary_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -800,7 +893,7 @@ func (x *WatchPrimariesResponse) String() string {
 func (*WatchPrimariesResponse) ProtoMessage() {}
 
 func (x *WatchPrimariesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_primacy_consensus_v1_primary_proto_msgTypes[11]
+	mi := &file_primacy_client_primary_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -813,7 +906,7 @@ func (x *WatchPrimariesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPrimariesResponse.ProtoReflect.Descriptor instead.
 func (*WatchPrimariesResponse) Descriptor() ([]byte, []int) {
-	return file_primacy_consensus_v1_primary_proto_rawDescGZIP(), []int{11}
+	return file_primacy_client_primary_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WatchPrimariesResponse) GetRevision() uint64 {
@@ -851,11 +944,11 @@ func (x *WatchPrimariesResponse) GetRemovedClusterIds() []string {
 	return nil
 }
 
-var File_primacy_consensus_v1_primary_proto protoreflect.FileDescriptor
+var File_primacy_client_primary_proto protoreflect.FileDescriptor
 
-const file_primacy_consensus_v1_primary_proto_rawDesc = "" +
+const file_primacy_client_primary_proto_rawDesc = "" +
 	"\n" +
-	"\"primacy/consensus/v1/primary.proto\x12\x14primacy.consensus.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb8\x04\n" +
+	"\x1cprimacy/client/primary.proto\x12\x1bprimacy.client.consensus.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcd\x04\n" +
 	"\aPrimary\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -866,15 +959,15 @@ const file_primacy_consensus_v1_primary_proto_rawDesc = "" +
 	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\x12=\n" +
 	"\fpublish_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vpublishTime\x12\x1f\n" +
 	"\vrecovery_id\x18\a \x01(\tR\n" +
-	"recoveryId\x12;\n" +
-	"\x06former\x18\b \x03(\v2#.primacy.consensus.v1.FormerPrimaryR\x06former\x12\x1b\n" +
+	"recoveryId\x12B\n" +
+	"\x06former\x18\b \x03(\v2*.primacy.client.consensus.v1.FormerPrimaryR\x06former\x12\x1b\n" +
 	"\tlog_index\x18\t \x01(\x04R\blogIndex\x12'\n" +
 	"\x0fpublished_alias\x18\n" +
 	" \x01(\tR\x0epublishedAlias\x12\x12\n" +
 	"\x04host\x18\v \x01(\tR\x04host\x12\x12\n" +
-	"\x04port\x18\f \x01(\rR\x04port\x121\n" +
-	"\x05drain\x18\r \x01(\v2\x1b.primacy.consensus.v1.DrainR\x05drain\x12B\n" +
-	"\vsubclusters\x18\x0e \x03(\v2 .primacy.consensus.v1.SubclusterR\vsubclusters\x12#\n" +
+	"\x04port\x18\f \x01(\rR\x04port\x128\n" +
+	"\x05drain\x18\r \x01(\v2\".primacy.client.consensus.v1.DrainR\x05drain\x12I\n" +
+	"\vsubclusters\x18\x0e \x03(\v2'.primacy.client.consensus.v1.SubclusterR\vsubclusters\x12#\n" +
 	"\rwrites_closed\x18\x0f \x01(\bR\fwritesClosed\"X\n" +
 	"\n" +
 	"Subcluster\x12\x12\n" +
@@ -893,115 +986,126 @@ const file_primacy_consensus_v1_primary_proto_rawDesc = "" +
 	"\x11GetPrimaryRequest\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1f\n" +
 	"\vallow_stale\x18\x02 \x01(\bR\n" +
-	"allowStale\"\x86\x01\n" +
-	"\x12GetPrimaryResponse\x127\n" +
-	"\aprimary\x18\x01 \x01(\v2\x1d.primacy.consensus.v1.PrimaryR\aprimary\x127\n" +
+	"allowStale\"\x8d\x01\n" +
+	"\x12GetPrimaryResponse\x12>\n" +
+	"\aprimary\x18\x01 \x01(\v2$.primacy.client.consensus.v1.PrimaryR\aprimary\x127\n" +
 	"\tstaleness\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\tstaleness\"/\n" +
 	"\x13WatchPrimaryRequest\x12\x18\n" +
-	"\acluster\x18\x01 \x01(\tR\acluster\"\x85\x01\n" +
-	"\x14WatchPrimaryResponse\x127\n" +
-	"\aprimary\x18\x01 \x01(\v2\x1d.primacy.consensus.v1.PrimaryR\aprimary\x12\x18\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\"\xa4\x02\n" +
+	"\x14WatchPrimaryResponse\x12>\n" +
+	"\aprimary\x18\x01 \x01(\v2$.primacy.client.consensus.v1.PrimaryR\aprimary\x12\x18\n" +
 	"\achanged\x18\x02 \x01(\bR\achanged\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"R\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
+	"\amembers\x18\x04 \x03(\tR\amembers\x12\x1a\n" +
+	"\breplicas\x18\x05 \x03(\tR\breplicas\x12`\n" +
+	"\x13expiring_credential\x18\x06 \x01(\v2/.primacy.client.consensus.v1.ExpiringCredentialR\x12expiringCredential\"y\n" +
+	"\x12ExpiringCredential\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12;\n" +
+	"\vexpire_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"expireTime\x12\x12\n" +
+	"\x04host\x18\x03 \x01(\tR\x04host\"R\n" +
 	"\x14ListPrimariesRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\"\x92\x01\n" +
-	"\x15ListPrimariesResponse\x12;\n" +
-	"\tprimaries\x18\x01 \x03(\v2\x1d.primacy.consensus.v1.PrimaryR\tprimaries\x12&\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"\x99\x01\n" +
+	"\x15ListPrimariesResponse\x12B\n" +
+	"\tprimaries\x18\x01 \x03(\v2$.primacy.client.consensus.v1.PrimaryR\tprimaries\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x14\n" +
 	"\x05stale\x18\x03 \x01(\bR\x05stale\"\x17\n" +
-	"\x15WatchPrimariesRequest\"\xec\x01\n" +
+	"\x15WatchPrimariesRequest\"\xf3\x01\n" +
 	"\x16WatchPrimariesResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\x127\n" +
-	"\achanged\x18\x02 \x03(\v2\x1d.primacy.consensus.v1.PrimaryR\achanged\x127\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12>\n" +
+	"\achanged\x18\x02 \x03(\v2$.primacy.client.consensus.v1.PrimaryR\achanged\x127\n" +
 	"\tstaleness\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\tstaleness\x12\x14\n" +
 	"\x05stale\x18\x04 \x01(\bR\x05stale\x12.\n" +
-	"\x13removed_cluster_ids\x18\x05 \x03(\tR\x11removedClusterIds2\xc7\x03\n" +
-	"\x0ePrimaryService\x12d\n" +
+	"\x13removed_cluster_ids\x18\x05 \x03(\tR\x11removedClusterIds2\x80\x04\n" +
+	"\x0ePrimaryService\x12r\n" +
 	"\n" +
-	"GetPrimary\x12'.primacy.consensus.v1.GetPrimaryRequest\x1a(.primacy.consensus.v1.GetPrimaryResponse\"\x03\x90\x02\x01\x12l\n" +
-	"\fWatchPrimary\x12).primacy.consensus.v1.WatchPrimaryRequest\x1a*.primacy.consensus.v1.WatchPrimaryResponse\"\x03\x90\x02\x010\x01\x12m\n" +
-	"\rListPrimaries\x12*.primacy.consensus.v1.ListPrimariesRequest\x1a+.primacy.consensus.v1.ListPrimariesResponse\"\x03\x90\x02\x01\x12r\n" +
-	"\x0eWatchPrimaries\x12+.primacy.consensus.v1.WatchPrimariesRequest\x1a,.primacy.consensus.v1.WatchPrimariesResponse\"\x03\x90\x02\x010\x01B2B\fPrimaryProtoP\x01Z primacy/consensus/v1;consensusv1b\x06proto3"
+	"GetPrimary\x12..primacy.client.consensus.v1.GetPrimaryRequest\x1a/.primacy.client.consensus.v1.GetPrimaryResponse\"\x03\x90\x02\x01\x12z\n" +
+	"\fWatchPrimary\x120.primacy.client.consensus.v1.WatchPrimaryRequest\x1a1.primacy.client.consensus.v1.WatchPrimaryResponse\"\x03\x90\x02\x010\x01\x12{\n" +
+	"\rListPrimaries\x121.primacy.client.consensus.v1.ListPrimariesRequest\x1a2.primacy.client.consensus.v1.ListPrimariesResponse\"\x03\x90\x02\x01\x12\x80\x01\n" +
+	"\x0eWatchPrimaries\x122.primacy.client.consensus.v1.WatchPrimariesRequest\x1a3.primacy.client.consensus.v1.WatchPrimariesResponse\"\x03\x90\x02\x010\x01B5B\fPrimaryProtoP\x01Z#primacy/client/internal/consensusv1b\x06proto3"
 
 var (
-	file_primacy_consensus_v1_primary_proto_rawDescOnce sync.Once
-	file_primacy_consensus_v1_primary_proto_rawDescData []byte
+	file_primacy_client_primary_proto_rawDescOnce sync.Once
+	file_primacy_client_primary_proto_rawDescData []byte
 )
 
-func file_primacy_consensus_v1_primary_proto_rawDescGZIP() []byte {
-	file_primacy_consensus_v1_primary_proto_rawDescOnce.Do(func() {
-		file_primacy_consensus_v1_primary_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_primacy_consensus_v1_primary_proto_rawDesc), len(file_primacy_consensus_v1_primary_proto_rawDesc)))
+func file_primacy_client_primary_proto_rawDescGZIP() []byte {
+	file_primacy_client_primary_proto_rawDescOnce.Do(func() {
+		file_primacy_client_primary_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_primacy_client_primary_proto_rawDesc), len(file_primacy_client_primary_proto_rawDesc)))
 	})
-	return file_primacy_consensus_v1_primary_proto_rawDescData
+	return file_primacy_client_primary_proto_rawDescData
 }
 
-var file_primacy_consensus_v1_primary_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
-var file_primacy_consensus_v1_primary_proto_goTypes = []any{
-	(*Primary)(nil),                // 0: primacy.consensus.v1.Primary
-	(*Subcluster)(nil),             // 1: primacy.consensus.v1.Subcluster
-	(*Drain)(nil),                  // 2: primacy.consensus.v1.Drain
-	(*FormerPrimary)(nil),          // 3: primacy.consensus.v1.FormerPrimary
-	(*GetPrimaryRequest)(nil),      // 4: primacy.consensus.v1.GetPrimaryRequest
-	(*GetPrimaryResponse)(nil),     // 5: primacy.consensus.v1.GetPrimaryResponse
-	(*WatchPrimaryRequest)(nil),    // 6: primacy.consensus.v1.WatchPrimaryRequest
-	(*WatchPrimaryResponse)(nil),   // 7: primacy.consensus.v1.WatchPrimaryResponse
-	(*ListPrimariesRequest)(nil),   // 8: primacy.consensus.v1.ListPrimariesRequest
-	(*ListPrimariesResponse)(nil),  // 9: primacy.consensus.v1.ListPrimariesResponse
-	(*WatchPrimariesRequest)(nil),  // 10: primacy.consensus.v1.WatchPrimariesRequest
-	(*WatchPrimariesResponse)(nil), // 11: primacy.consensus.v1.WatchPrimariesResponse
-	(*timestamppb.Timestamp)(nil),  // 12: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),    // 13: google.protobuf.Duration
+var file_primacy_client_primary_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_primacy_client_primary_proto_goTypes = []any{
+	(*Primary)(nil),                // 0: primacy.client.consensus.v1.Primary
+	(*Subcluster)(nil),             // 1: primacy.client.consensus.v1.Subcluster
+	(*Drain)(nil),                  // 2: primacy.client.consensus.v1.Drain
+	(*FormerPrimary)(nil),          // 3: primacy.client.consensus.v1.FormerPrimary
+	(*GetPrimaryRequest)(nil),      // 4: primacy.client.consensus.v1.GetPrimaryRequest
+	(*GetPrimaryResponse)(nil),     // 5: primacy.client.consensus.v1.GetPrimaryResponse
+	(*WatchPrimaryRequest)(nil),    // 6: primacy.client.consensus.v1.WatchPrimaryRequest
+	(*WatchPrimaryResponse)(nil),   // 7: primacy.client.consensus.v1.WatchPrimaryResponse
+	(*ExpiringCredential)(nil),     // 8: primacy.client.consensus.v1.ExpiringCredential
+	(*ListPrimariesRequest)(nil),   // 9: primacy.client.consensus.v1.ListPrimariesRequest
+	(*ListPrimariesResponse)(nil),  // 10: primacy.client.consensus.v1.ListPrimariesResponse
+	(*WatchPrimariesRequest)(nil),  // 11: primacy.client.consensus.v1.WatchPrimariesRequest
+	(*WatchPrimariesResponse)(nil), // 12: primacy.client.consensus.v1.WatchPrimariesResponse
+	(*timestamppb.Timestamp)(nil),  // 13: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),    // 14: google.protobuf.Duration
 }
-var file_primacy_consensus_v1_primary_proto_depIdxs = []int32{
-	12, // 0: primacy.consensus.v1.Primary.publish_time:type_name -> google.protobuf.Timestamp
-	3,  // 1: primacy.consensus.v1.Primary.former:type_name -> primacy.consensus.v1.FormerPrimary
-	2,  // 2: primacy.consensus.v1.Primary.drain:type_name -> primacy.consensus.v1.Drain
-	1,  // 3: primacy.consensus.v1.Primary.subclusters:type_name -> primacy.consensus.v1.Subcluster
-	12, // 4: primacy.consensus.v1.Drain.end_time:type_name -> google.protobuf.Timestamp
-	13, // 5: primacy.consensus.v1.Drain.remaining:type_name -> google.protobuf.Duration
-	0,  // 6: primacy.consensus.v1.GetPrimaryResponse.primary:type_name -> primacy.consensus.v1.Primary
-	13, // 7: primacy.consensus.v1.GetPrimaryResponse.staleness:type_name -> google.protobuf.Duration
-	0,  // 8: primacy.consensus.v1.WatchPrimaryResponse.primary:type_name -> primacy.consensus.v1.Primary
-	0,  // 9: primacy.consensus.v1.ListPrimariesResponse.primaries:type_name -> primacy.consensus.v1.Primary
-	0,  // 10: primacy.consensus.v1.WatchPrimariesResponse.changed:type_name -> primacy.consensus.v1.Primary
-	13, // 11: primacy.consensus.v1.WatchPrimariesResponse.staleness:type_name -> google.protobuf.Duration
-	4,  // 12: primacy.consensus.v1.PrimaryService.GetPrimary:input_type -> primacy.consensus.v1.GetPrimaryRequest
-	6,  // 13: primacy.consensus.v1.PrimaryService.WatchPrimary:input_type -> primacy.consensus.v1.WatchPrimaryRequest
-	8,  // 14: primacy.consensus.v1.PrimaryService.ListPrimaries:input_type -> primacy.consensus.v1.ListPrimariesRequest
-	10, // 15: primacy.consensus.v1.PrimaryService.WatchPrimaries:input_type -> primacy.consensus.v1.WatchPrimariesRequest
-	5,  // 16: primacy.consensus.v1.PrimaryService.GetPrimary:output_type -> primacy.consensus.v1.GetPrimaryResponse
-	7,  // 17: primacy.consensus.v1.PrimaryService.WatchPrimary:output_type -> primacy.consensus.v1.WatchPrimaryResponse
-	9,  // 18: primacy.consensus.v1.PrimaryService.ListPrimaries:output_type -> primacy.consensus.v1.ListPrimariesResponse
-	11, // 19: primacy.consensus.v1.PrimaryService.WatchPrimaries:output_type -> primacy.consensus.v1.WatchPrimariesResponse
-	16, // [16:20] is the sub-list for method output_type
-	12, // [12:16] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+var file_primacy_client_primary_proto_depIdxs = []int32{
+	13, // 0: primacy.client.consensus.v1.Primary.publish_time:type_name -> google.protobuf.Timestamp
+	3,  // 1: primacy.client.consensus.v1.Primary.former:type_name -> primacy.client.consensus.v1.FormerPrimary
+	2,  // 2: primacy.client.consensus.v1.Primary.drain:type_name -> primacy.client.consensus.v1.Drain
+	1,  // 3: primacy.client.consensus.v1.Primary.subclusters:type_name -> primacy.client.consensus.v1.Subcluster
+	13, // 4: primacy.client.consensus.v1.Drain.end_time:type_name -> google.protobuf.Timestamp
+	14, // 5: primacy.client.consensus.v1.Drain.remaining:type_name -> google.protobuf.Duration
+	0,  // 6: primacy.client.consensus.v1.GetPrimaryResponse.primary:type_name -> primacy.client.consensus.v1.Primary
+	14, // 7: primacy.client.consensus.v1.GetPrimaryResponse.staleness:type_name -> google.protobuf.Duration
+	0,  // 8: primacy.client.consensus.v1.WatchPrimaryResponse.primary:type_name -> primacy.client.consensus.v1.Primary
+	8,  // 9: primacy.client.consensus.v1.WatchPrimaryResponse.expiring_credential:type_name -> primacy.client.consensus.v1.ExpiringCredential
+	13, // 10: primacy.client.consensus.v1.ExpiringCredential.expire_time:type_name -> google.protobuf.Timestamp
+	0,  // 11: primacy.client.consensus.v1.ListPrimariesResponse.primaries:type_name -> primacy.client.consensus.v1.Primary
+	0,  // 12: primacy.client.consensus.v1.WatchPrimariesResponse.changed:type_name -> primacy.client.consensus.v1.Primary
+	14, // 13: primacy.client.consensus.v1.WatchPrimariesResponse.staleness:type_name -> google.protobuf.Duration
+	4,  // 14: primacy.client.consensus.v1.PrimaryService.GetPrimary:input_type -> primacy.client.consensus.v1.GetPrimaryRequest
+	6,  // 15: primacy.client.consensus.v1.PrimaryService.WatchPrimary:input_type -> primacy.client.consensus.v1.WatchPrimaryRequest
+	9,  // 16: primacy.client.consensus.v1.PrimaryService.ListPrimaries:input_type -> primacy.client.consensus.v1.ListPrimariesRequest
+	11, // 17: primacy.client.consensus.v1.PrimaryService.WatchPrimaries:input_type -> primacy.client.consensus.v1.WatchPrimariesRequest
+	5,  // 18: primacy.client.consensus.v1.PrimaryService.GetPrimary:output_type -> primacy.client.consensus.v1.GetPrimaryResponse
+	7,  // 19: primacy.client.consensus.v1.PrimaryService.WatchPrimary:output_type -> primacy.client.consensus.v1.WatchPrimaryResponse
+	10, // 20: primacy.client.consensus.v1.PrimaryService.ListPrimaries:output_type -> primacy.client.consensus.v1.ListPrimariesResponse
+	12, // 21: primacy.client.consensus.v1.PrimaryService.WatchPrimaries:output_type -> primacy.client.consensus.v1.WatchPrimariesResponse
+	18, // [18:22] is the sub-list for method output_type
+	14, // [14:18] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
-func init() { file_primacy_consensus_v1_primary_proto_init() }
-func file_primacy_consensus_v1_primary_proto_init() {
-	if File_primacy_consensus_v1_primary_proto != nil {
+func init() { file_primacy_client_primary_proto_init() }
+func file_primacy_client_primary_proto_init() {
+	if File_primacy_client_primary_proto != nil {
 		return
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_primacy_consensus_v1_primary_proto_rawDesc), len(file_primacy_consensus_v1_primary_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_primacy_client_primary_proto_rawDesc), len(file_primacy_client_primary_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
-		GoTypes:           file_primacy_consensus_v1_primary_proto_goTypes,
-		DependencyIndexes: file_primacy_consensus_v1_primary_proto_depIdxs,
-		MessageInfos:      file_primacy_consensus_v1_primary_proto_msgTypes,
+		GoTypes:           file_primacy_client_primary_proto_goTypes,
+		DependencyIndexes: file_primacy_client_primary_proto_depIdxs,
+		MessageInfos:      file_primacy_client_primary_proto_msgTypes,
 	}.Build()
-	File_primacy_consensus_v1_primary_proto = out.File
-	file_primacy_consensus_v1_primary_proto_goTypes = nil
-	file_primacy_consensus_v1_primary_proto_depIdxs = nil
+	File_primacy_client_primary_proto = out.File
+	file_primacy_client_primary_proto_goTypes = nil
+	file_primacy_client_primary_proto_depIdxs = nil
 }

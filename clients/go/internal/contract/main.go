@@ -24,6 +24,7 @@ type settings struct {
 	Nodes, Fallback                []string
 	Addresses                      map[string]string
 	WaitS                          float64 `json:"wait_s"`
+	MaxLagS                        float64 `json:"max_lag_s"`
 	CaFile                         string  `json:"ca_file"`
 }
 
@@ -57,6 +58,13 @@ func main() {
 	must(err)
 	db := sql.OpenDB(connector)
 	defer db.Close()
+	var readers *sql.DB
+	if given.MaxLagS > 0 {
+		replicas, err := primacy.NewReplicaConnector(config, database, time.Duration(given.MaxLagS*float64(time.Second)))
+		must(err)
+		readers = sql.OpenDB(replicas)
+		defer readers.Close()
+	}
 	var printing sync.Mutex
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		var next command
@@ -68,6 +76,8 @@ func main() {
 				result = write(db, next.ID)
 			case "select":
 				result = selectPort(db)
+			case "read":
+				result = selectPort(readers)
 			case "primary":
 				if primary, isKnown := connector.Primary(); isKnown {
 					result = reply{"endpoint": primary.Endpoint, "epoch": primary.Epoch, "age_s": primary.Age.Seconds()}

@@ -1,12 +1,13 @@
 """Follows the primary of one cluster, for applications.
 
 `PrimaryFollower` receives the primary from the nodes. `Connector` opens database connections to it, also while no node
-responds. `primacy.client.sqlalchemy` connects an engine to both.
+responds, and `ReplicaConnector` opens those for reads. `primacy.client.sqlalchemy` connects an engine to either.
 """
 
 from primacy.client.connector import Connector
 from primacy.client.follower import NoPrimary, PrimaryFollower
+from primacy.client.replicas import NoReplica, ReplicaConnector
 from primacy.client.streams import Tls
 from primacy.consensus.v1.primary_pb2 import Primary
 
-__all__ = ["Connector", "NoPrimary", "Primary", "PrimaryFollower", "Tls"]
+__all__ = ["Connector", "NoPrimary", "NoReplica", "Primary", "PrimaryFollower", "ReplicaConnector", "Tls"]

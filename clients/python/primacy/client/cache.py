@@ -79,6 +79,7 @@ class AnswerCache:
         response = WatchPrimaryResponse()
         response.CopyFrom(answer.response)
         response.revision, response.changed = 0, False
+        response.ClearField("expiring_credential")
         response.primary.ClearField("drain")
         with self._changed:
             saved = self._saved

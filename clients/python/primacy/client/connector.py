@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from primacy.client.cache import Answer
 from primacy.client.fallback import (
@@ -32,6 +32,7 @@ from primacy.client.logins import (
     is_transient,
     log_in,
     normalized,
+    passes,
 )
 
 log = logging.getLogger("primacy.client")
@@ -41,7 +42,7 @@ DEFAULT_WAIT_S: Final = 30.0
 _CLOSES_ITSELF: Final = "DO GET_LOCK(CONCAT('primacy.client.', CONNECTION_ID()), 0)"
 """A drain waits for a session with this lock instead of closing it between two statements."""
 _TICK_S: Final = 0.05
-"""Interval at which a waiting caller checks the conditions that only time changes, such as the end of a drain."""
+"""Interval at which a waiting caller checks the conditions that nothing announces, such as the end of a drain."""
 _PROBE_VALID_S: Final = 1.0
 """All callers share the result of a probe for this long, so that many of them do not flood a server."""
 _PROBE_LOST_S: Final = 30.0
@@ -53,13 +54,18 @@ class Route:
     """One period in which a server is the primary. Connections of an earlier route must not be used.
 
     Attributes:
-        term: The cluster id and the epoch; None = no node has reported this route yet.
+        term: The cluster id and the epoch; None = no node has reported an epoch for this route yet.
         stays_read_only: The nodes have confirmed the server for a whole wait, in which it was read-only.
     """
 
     endpoint: str
     term: tuple[str, int] | None = None
     stays_read_only: bool = False
+
+
+class _Use(NamedTuple):
+    closes_itself: bool
+    only_reads: bool
 
 
 class _ReadOnly(NoPrimary):
@@ -136,12 +142,17 @@ class Connector:
         Args:
             closes_itself: The caller closes the connection when a drain begins, as soon as it is idle.
         """
+        use = _Use(closes_itself, only_reads=False)
         try:
-            return self._open_within(self.wait_s, login, closes_itself)
+            return self._open_within(self.wait_s, login, use)
         except _ReadOnly as error:
             # No failover has come, so a person has made the primary read-only. Reads must still work.
             error.route.stays_read_only = True
-            return self._open_within(RESPONSE_S, login, closes_itself)
+            return self._open_within(RESPONSE_S, login, use)
+
+    def open_for_reads(self, login: Login, wait_s: float, *, closes_itself: bool) -> tuple[Any, Route]:
+        """Return a connection like `open`, but also to a read-only primary that the nodes confirm."""
+        return self._open_within(wait_s, login, _Use(closes_itself, only_reads=True))
 
     @property
     def route(self) -> Route | None:
@@ -159,14 +170,9 @@ class Connector:
         """Return whether a connection may begin a transaction."""
         return self.is_current(route) and not self.follower.is_draining
 
-    def is_usable(self, connection: Any, ping: Callable[[Any], object]) -> bool:
+    def is_usable(self, connection: Any, route: Route, ping: Callable[[Any], object]) -> bool:
         """Return whether an idle connection still works. Without nodes, only its server can show a switchover."""
-        try:
-            if self.follower.is_confirmed or self._has_closed_writes:
-                return bool(ping(connection))
-            return is_writable(connection)
-        except Exception:  # noqa: BLE001  Each driver has its own.
-            return False
+        return passes(ping if self.follower.is_confirmed or self._has_closed_writes else is_writable, connection)
 
     def on_drop(self, listener: Callable[[], object]) -> None:
         """Call `listener` whenever idle connections must be closed."""
@@ -177,24 +183,24 @@ class Connector:
     def _has_closed_writes(self) -> bool:
         return self._last is not None and self._last.writes_closed
 
-    def _open_within(self, wait_s: float, login: Login, closes_itself: bool) -> tuple[Any, Route]:
+    def _open_within(self, wait_s: float, login: Login, use: _Use) -> tuple[Any, Route]:
         deadline_s, pause_s = time.monotonic() + wait_s, FIRST_PAUSE_S
         cause: Exception | None = None
         while cause is None or time.monotonic() < deadline_s:
             route = self.route
             try:
-                return self._try_to_open(login, deadline_s, closes_itself)
+                return self._try_to_open(login, deadline_s, use)
             except _Late as error:
                 cause = cause or error
             except Exception as error:
-                if not _may_pass(error):
+                if not may_pass(error):
                     raise
                 cause = error
             self._wait(partial(self._has_left, route), min(time.monotonic() + pause_s, deadline_s))
             pause_s = min(2 * pause_s, MAX_PAUSE_S)
         raise cause
 
-    def _try_to_open(self, login: Login, deadline_s: float, closes_itself: bool) -> tuple[Any, Route]:
+    def _try_to_open(self, login: Login, deadline_s: float, use: _Use) -> tuple[Any, Route]:
         follower = self.follower
         if not self._wait(lambda: not (follower.is_starting or follower.is_draining), deadline_s):
             raise _Late("a switchover is running" if follower.is_draining else follower.why_unconfirmed)
@@ -204,7 +210,7 @@ class Connector:
             self._ask_servers(login, deadline_s)
         route = self.route
         assert route is not None
-        prepare = partial(self._prepare, route=route, closes_itself=closes_itself)
+        prepare = partial(self._prepare, route=route, use=use)
         attempt = Attempt(partial(log_in, login, route.endpoint, self.addresses, prepare), self._changed)
         try:
             self._await_login(attempt, route, login, deadline_s)
@@ -214,7 +220,7 @@ class Connector:
         try:
             return attempt.future.result(), route
         except Exception as error:
-            if _may_pass(error) and not follower.is_confirmed:
+            if may_pass(error) and not follower.is_confirmed:
                 self._ask_servers(login, deadline_s)
             raise
 
@@ -233,7 +239,7 @@ class Connector:
         if not self.accepts_work(route):
             raise NoPrimary(f"{route.endpoint} is being replaced")
 
-    def _prepare(self, connection: Any, *, route: Route, closes_itself: bool) -> None:
+    def _prepare(self, connection: Any, *, route: Route, use: _Use) -> None:
         answer, last = self._answer, self._last
         assert last is not None
         is_late_drain = answer is not None and answer.response.primary.HasField("drain")
@@ -244,9 +250,9 @@ class Connector:
             route.stays_read_only = False
         elif is_late_drain:
             raise NoPrimary(f"{route.endpoint} is read-only for a switchover")
-        elif not (last.writes_closed or route.stays_read_only):
+        elif not (last.writes_closed or route.stays_read_only or use.only_reads):
             raise _ReadOnly(route)
-        if closes_itself:
+        if use.closes_itself:
             try:
                 query_rows(connection, _CLOSES_ITSELF)
             except Exception as error:
@@ -307,7 +313,8 @@ class Connector:
         if answer is None or answer is self._answer:
             return
         primary, route = answer.response.primary, self._route
-        term = None if answer.is_cached else (primary.cluster_id, primary.epoch)
+        # A single server has epoch 0. It stays the primary when it gets a name or a replica.
+        term = None if answer.is_cached or not primary.epoch else (primary.cluster_id, primary.epoch)
         self._last, self._is_trusted = LastPrimary.of(answer), not answer.is_cached
         if route is not None and route.endpoint == primary.endpoint and route.term in (None, term):
             route.term = term  # The return of the nodes ends no transaction.
@@ -343,6 +350,6 @@ class Connector:
         return True
 
 
-def _may_pass(error: Exception) -> bool:
+def may_pass(error: Exception) -> bool:
     """Return whether a later attempt may succeed."""
     return isinstance(error, NoPrimary) or is_transient(error)

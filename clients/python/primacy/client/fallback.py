@@ -82,9 +82,11 @@ class LastPrimary:
 
     @classmethod
     def of(cls, answer: Answer) -> Self:
-        primary = answer.response.primary
-        replaced = tuple(former.endpoint for former in primary.former if former.endpoint != primary.endpoint)
-        return cls(primary.endpoint, answer.time_s, primary.server_uuid, primary.writes_closed, (), replaced)
+        response, primary = answer.response, answer.response.primary
+        servers = (*response.members, *(former.endpoint for former in primary.former))
+        replaced = tuple(server for server in servers if server != primary.endpoint and server not in response.replicas)
+        members = tuple(response.members)
+        return cls(primary.endpoint, answer.time_s, primary.server_uuid, primary.writes_closed, members, replaced)
 
     def is_still_primary(self, reading: Reading) -> bool:
         """Return whether its server may be used without a check of the others."""

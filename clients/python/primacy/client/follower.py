@@ -13,10 +13,12 @@ from typing import Final, Self
 
 from primacy.client.cache import Answer, AnswerCache, default_directory
 from primacy.client.streams import SILENCE_S, Nodes, Streams, Tls
-from primacy.consensus.v1.primary_pb2 import Primary, WatchPrimaryRequest, WatchPrimaryResponse
+from primacy.consensus.v1.primary_pb2 import ExpiringCredential, Primary, WatchPrimaryRequest, WatchPrimaryResponse
 from primacy.consensus.v1.primary_pb2_grpc import PrimaryServiceStub
 
 log = logging.getLogger("primacy.client")
+
+_WARNING_INTERVAL_S: Final = 3600.0
 
 
 class NoPrimary(Exception):
@@ -48,7 +50,7 @@ class PrimaryFollower:
             stream_deadline_s: Each stream is renewed after this time, because a frozen node cannot end it.
 
         Raises:
-            ValueError: There is no node, or the token would be sent over a network in plain text.
+            ValueError: There is no node, `tls` has no credential, or the token would cross a network in plain text.
             OSError: A file of `tls` cannot be read, or is empty.
         """
         if isinstance(nodes, str) or not nodes:
@@ -62,6 +64,7 @@ class PrimaryFollower:
         self._listeners: list[Callable[[Primary], object]] = []
         self._drain_listeners: list[Callable[[Primary], object]] = []
         self._update_listeners: list[Callable[[], object]] = []
+        self._next_warning_s = 0.0
         self._drain_index = 0
         self._drain_end_s = 0.0
         self._resources = contextlib.ExitStack()
@@ -77,9 +80,7 @@ class PrimaryFollower:
             f"primary of {cluster}",
             lambda channel, **options: PrimaryServiceStub(channel).WatchPrimary(request, **options),
             self._receive,
-            self._announce_update,
         )
-        self._first_response_due_s = time.monotonic() + SILENCE_S
         self._streams.start()
         self._resources.callback(self._streams.close)
 
@@ -163,17 +164,19 @@ class PrimaryFollower:
     @property
     def is_starting(self) -> bool:
         """Whether the first response may still arrive in time."""
-        is_due = time.monotonic() >= self._first_response_due_s
-        return not (self._known.is_set() or is_due or self._streams.has_failed_everywhere)
+        return self._streams.is_starting and not self._known.is_set()
 
     @property
     def why_unconfirmed(self) -> str:
         return f"no node reports the primary of {self.cluster}: {self._streams.problems}"
 
     def on_update(self, listener: Callable[[], object]) -> None:
-        """Call `listener` after each response and each failure of a node."""
+        """Call `listener` after each response."""
         with self._lock:
             self._update_listeners.append(listener)
+
+    def on_close(self, listener: Callable[[], object]) -> None:
+        self._resources.callback(listener)
 
     def _require_open(self) -> None:
         if self._closed.is_set() or os.getpid() != self._pid:
@@ -182,6 +185,7 @@ class PrimaryFollower:
     def _receive(self, node: str, response: WatchPrimaryResponse) -> str:
         with self._lock:
             primary, previous = response.primary, self._answer
+            self._warn_of_expiry(response.expiring_credential)
             if problem := self._why_outdated(primary):
                 return problem
             if previous is None or previous.is_cached:
@@ -203,8 +207,15 @@ class PrimaryFollower:
                 for listener in self._listeners:
                     _notify(listener, primary)
             self._note_drain(response.primary)
-            self._announce_update()
+            for update_listener in () if self._closed.is_set() else self._update_listeners:
+                _notify(update_listener)
             return ""
+
+    def _warn_of_expiry(self, credential: ExpiringCredential) -> None:
+        if credential.name and time.monotonic() >= self._next_warning_s:
+            self._next_warning_s = time.monotonic() + _WARNING_INTERVAL_S
+            expiry = credential.expire_time.ToJsonString()
+            log.warning("the credential %s expires at %s; replace it, or miss later failovers", credential.name, expiry)
 
     def _why_outdated(self, primary: Primary) -> str:
         """Return why a reported primary is older than the last answer, or "" if it is not."""
@@ -231,11 +242,6 @@ class PrimaryFollower:
             self._drain_end_s = time.monotonic() + primary.drain.remaining.ToTimedelta().total_seconds()
             for listener in self._drain_listeners:
                 _notify(listener, primary)
-
-    def _announce_update(self) -> None:
-        with self._lock:
-            for listener in () if self._closed.is_set() else self._update_listeners:
-                _notify(listener)
 
 
 def _notify(listener: Callable[..., object], *arguments: object) -> None:

@@ -68,6 +68,13 @@ def log_in(
     return connection
 
 
+def passes(check: Callable[[Any], object], connection: Any) -> bool:
+    """Return whether a check of a connection returns a true value, and raises nothing."""
+    with contextlib.suppress(Exception):  # Each driver has its own.
+        return bool(check(connection))
+    return False
+
+
 def close_quietly(connection: Any) -> None:
     with contextlib.suppress(Exception):  # Drivers raise their own errors for a connection that is already lost.
         connection.close()

@@ -1,4 +1,4 @@
-"""Lets a SQLAlchemy engine follow the primary. Needs SQLAlchemy 2 and a driver that takes `host` and `port`."""
+"""Lets an engine follow the primary or the replicas. Needs SQLAlchemy 2 and a driver that takes `host` and `port`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from primacy.client.connector import DEFAULT_WAIT_S, Connector
 from primacy.client.follower import NoPrimary, PrimaryFollower
+from primacy.client.replicas import DEFAULT_MAX_LAG_S, ReplicaConnector
 from sqlalchemy import Connection, Dialect, Engine, event, exc
 from sqlalchemy.pool import ConnectionPoolEntry, Pool
 
@@ -43,7 +44,25 @@ def follow_primary(
     _route_engine(engine, Connector(follower, fallback=fallback, wait_s=wait_s, addresses=addresses))
 
 
-def _route_engine(engine: Engine, connector: Connector) -> None:
+def follow_replicas(
+    engine: Engine,
+    follower: PrimaryFollower,
+    *,
+    max_lag_s: float = DEFAULT_MAX_LAG_S,
+    fallback: Sequence[str] = (),
+    wait_s: float = DEFAULT_WAIT_S,
+    addresses: Mapping[str, tuple[str, int]] | None = None,
+) -> None:
+    """Connect a new engine to the replicas that lag at most `max_lag_s`, or else to the primary. It is for reads only.
+
+    Each checkout checks that its server is still fit. A connection that is in use is not interrupted. The other
+    arguments are those of `follow_primary`.
+    """
+    primary = Connector(follower, fallback=fallback, wait_s=wait_s, addresses=addresses)
+    _route_engine(engine, ReplicaConnector(primary, max_lag_s=max_lag_s))
+
+
+def _route_engine(engine: Engine, connector: Connector | ReplicaConnector) -> None:
     dropped_count, has_connections = 0, False
     dropped = weakref.WeakSet[Pool]()
 
@@ -84,7 +103,7 @@ def _route_engine(engine: Engine, connector: Connector) -> None:
         if not (
             route is not None
             and connector.accepts_work(route)
-            and (is_new or connector.is_usable(dbapi_connection, engine.dialect.do_ping))
+            and (is_new or connector.is_usable(dbapi_connection, route, engine.dialect.do_ping))
             and connector.is_current(route)
         ):
             raise exc.DisconnectionError("the server has changed, or the connection is lost")

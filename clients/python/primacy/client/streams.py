@@ -8,6 +8,7 @@ import ipaddress
 import logging
 import os
 import threading
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -31,15 +32,23 @@ _CHANNEL_OPTIONS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """PEM files of the authority, and of the client's certificate and key. Each new connection reads them again."""
+    """PEM files of the authority, and of the client's certificate and key. Each new connection reads them again.
+
+    A client with a token needs only the authority.
+    """
 
     ca_file: str | Path
-    cert_file: str | Path
-    key_file: str | Path
+    cert_file: str | Path | None = None
+    key_file: str | Path | None = None
+
+    def __post_init__(self) -> None:
+        if (self.cert_file is None) != (self.key_file is None):
+            raise ValueError("pass both cert_file and key_file, or neither")
 
     def credentials(self) -> grpc.ChannelCredentials:
         """Return the credentials for a channel, or raise `OSError`."""
-        return grpc.ssl_channel_credentials(*map(_read_pem, (self.ca_file, self.key_file, self.cert_file)))
+        files = (self.ca_file, self.key_file, self.cert_file)
+        return grpc.ssl_channel_credentials(*(_read_pem(file) for file in files if file is not None))
 
 
 def _read_pem(file: str | Path) -> bytes:
@@ -61,6 +70,8 @@ class Nodes:
     def __post_init__(self) -> None:
         if self.tls is not None:
             self.tls.credentials()
+            if self.tls.cert_file is None and not self.token:
+                raise ValueError("nodes with TLS need a `token`, or a certificate in `tls`")
         elif self.token and not all(map(_is_loopback, self.endpoints)):
             raise ValueError("a token is sent only over TLS or to loopback; pass `tls`")
 
@@ -79,7 +90,6 @@ class Streams:
         subject: str,
         call: Callable[..., Any],
         receive: Callable[[str, Any], str],
-        on_failure: Callable[[], object],
     ) -> None:
         """Prepare the streams; `start` opens them.
 
@@ -87,10 +97,10 @@ class Streams:
             subject: What they report, for the log: `primary of shop`.
             call: Starts a call; takes a channel, and the keyword arguments `timeout` and `metadata`.
             receive: Takes a node and its response. Returns why the response is rejected, or "" if it is not.
-            on_failure: Called after each failed attempt.
         """
         self._nodes, self._subject = nodes, subject
-        self._call, self._receive, self._on_failure = call, receive, on_failure
+        self._call, self._receive = call, receive
+        self._first_response_due_s = time.monotonic() + SILENCE_S
         self._metadata = (("authorization", f"Bearer {nodes.token}"),) if nodes.token else ()
         self._lock = threading.Lock()
         self._closed = threading.Event()
@@ -103,8 +113,9 @@ class Streams:
         ]
 
     @property
-    def has_failed_everywhere(self) -> bool:
-        return len(self._failing) == len(self._problems)
+    def is_starting(self) -> bool:
+        """Whether no response has been accepted yet, but one may still arrive in time."""
+        return time.monotonic() < self._first_response_due_s and len(self._failing) < len(self._problems)
 
     @property
     def problems(self) -> str:
@@ -133,7 +144,6 @@ class Streams:
                         pause_s = _FIRST_PAUSE_S
             except OSError as error:
                 self._report(node, f"cannot read {error.filename}: {error.strerror}")
-            self._on_failure()
             self._closed.wait(pause_s)
             pause_s = min(2 * pause_s, _MAX_PAUSE_S)
 
@@ -148,7 +158,9 @@ class Streams:
         with contextlib.suppress(grpc.RpcError):
             for response in call:
                 responded = True
-                self._report(node, self._receive(node, response))
+                if not (problem := self._receive(node, response)):
+                    self._first_response_due_s = 0.0
+                self._report(node, problem)
         if responded and call.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
             return True
         self._report(node, f"{call.code().name}: {call.details()}")

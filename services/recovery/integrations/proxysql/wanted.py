@@ -23,12 +23,11 @@ from services.recovery.integrations.proxysql.rows import (
     ServerAddress,
     WantedCluster,
 )
+from services.recovery.integrations.readers import Readers
 from services.shared.registry.policy import Mode
-from services.shared.replication.data_age import DEFAULT_MAX_LAG, down_primary
-from services.shared.replication.readiness import readiness_of
+from services.shared.replication.data_age import DEFAULT_MAX_LAG
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import is_endpoint
-from services.shared.topology.key import InstanceKey
 
 _REPLACING: Final = frozenset(
     {
@@ -59,7 +58,7 @@ class WantedClusters:
         self._addresses = {mapping.server: mapping.address for mapping in addresses}
         self._cluster_ids: dict[str, str] = {}
         """The last match of each name. A record loses its former name with a promotion, which ProxySQL must follow."""
-        self._readable = ClusterCache[set[InstanceKey]](node_state, _LAG_VALID_FOR)
+        self._readable = ClusterCache[Readers](node_state, _LAG_VALID_FOR)
 
     def version(self) -> object:
         """Return a value that changes whenever the hostgroups may need other servers, except for a growing lag."""
@@ -114,10 +113,8 @@ class WantedClusters:
         running = state.open_record(cluster_id)
         is_replaced = running and running.recovery.kind in _REPLACING and running.recovery.failed in names[primary]
         status = OFFLINE_HARD if is_replaced else ONLINE if record.drain is None else OFFLINE_SOFT
-        readable = self._readable.get(cluster_id, cluster_id, utc_now(), partial(self._readable_members, record))
-        in_standby = (member for member in record.members if member.subcluster in record.standbys)
-        distant = {state.snapshot.known_as(member.endpoint) for member in in_standby}
-        replicas, policy = readable - distant - {primary}, self._policies.policy(cluster_id)
+        readable = self._readable.get(cluster_id, cluster_id, utc_now(), partial(Readers.of, state.snapshot, record))
+        replicas, policy = readable.list_fit(DEFAULT_MAX_LAG).keys() - {primary}, self._policies.policy(cluster_id)
 
         writers = dict.fromkeys(names, OFFLINE_HARD)
         if entry.reader is None:  # The monitor pings only what is listed, and not `OFFLINE_HARD`.
@@ -127,7 +124,7 @@ class WantedClusters:
         readers = {member: ONLINE if member in replicas else OFFLINE_SOFT for member in names} if servers else {}
         if is_replaced:  # The failover stops the replicas, whose data does not age meanwhile.
             readers = {primary: OFFLINE_HARD}
-        elif not replicas and primary in readable and policy.read_from_primary:
+        elif not replicas and readable.has_primary and policy.read_from_primary:
             readers[primary] = status
 
         addresses = self._addresses
@@ -141,20 +138,11 @@ class WantedClusters:
             readers,
             addresses={key: addresses[name] for key in names for name in sorted(names[key]) if name in addresses},
             down={server.key for server in servers if server.reading.has_failed},
-            distant=distant,
+            distant=set(readable.standbys),
             is_transient=status != ONLINE,
             may_change="registry" in state.synced and policy.mode is Mode.ACT,
             is_drain_abandoned=self._is_drain_abandoned(record),
         )
-
-    def _readable_members(self, record: ClusterRecord) -> set[InstanceKey]:
-        """Return the replicas that are fit for reads, and the primary unless it is down."""
-        snapshot = self._state.snapshot
-        members = {server.key: server for server in snapshot.members(record.cluster_id)}
-        primary = snapshot.known_as(record.endpoint)
-        down = down_primary(members[primary], members.values()) if primary in members else None
-        fit = {key for key, member in members.items() if not readiness_of(member).why_no_reads(DEFAULT_MAX_LAG, down)}
-        return fit | {primary} if primary in members and down is None else fit
 
     def _is_drain_abandoned(self, record: ClusterRecord) -> bool:
         primary = self._state.snapshot.at(record.endpoint)

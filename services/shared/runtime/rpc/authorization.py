@@ -28,6 +28,7 @@ from services.shared.runtime.security.callers import (
     PRESENTED_CALLER,
     Caller,
     CallerCredentials,
+    bearer_token_of,
     current_caller,
     set_caller,
 )
@@ -82,11 +83,10 @@ class NotPublic(DomainError):
 def credentials_of(context: Any) -> CallerCredentials:
     """Return the credentials of the direct sender of the running call."""
     metadata = dict(context.invocation_metadata() or ())
-    scheme, _, token = str(metadata.get("authorization", "")).partition(" ")
     return CallerCredentials(
         identity_of_caller(),
         address_of(context.peer()),
-        token.strip() if scheme.lower() == "bearer" else "",
+        bearer_token_of(context),
         metadata.get(FORWARDED_CALLER, b""),
     )
 
@@ -165,6 +165,8 @@ class AuthorizationInterceptor(HandlerInterceptor):
         ):
             set_caller(caller)
             raise TrustOutdated
+        if caller.expiring is not None:
+            self._source.expiring.note_use(caller.expiring, credentials.host, wall_now())
         return caller
 
     async def _while_admitted(

@@ -14,7 +14,7 @@ import logging
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import grpc
 from google.protobuf.message import DecodeError
@@ -26,9 +26,12 @@ from services.shared.runtime.rpc.connections import Connections
 from services.shared.runtime.rpc.interceptors import HandlerInterceptor, at_end, behaviour_name
 from services.shared.runtime.rpc.shared_streams import SHARED_METHODS
 from services.shared.runtime.rpc.trust_source import TrustSource
-from services.shared.runtime.security.callers import Caller, CallerCredentials, current_caller
+from services.shared.runtime.security.callers import Caller, CallerCredentials, bearer_token_of, current_caller
 from services.shared.runtime.security.identification import Identification, address_of, set_identity
 from services.shared.runtime.security.roles import REQUIRED, Role
+
+if TYPE_CHECKING:
+    from services.shared.runtime.rpc.tls_front import TlsFront
 
 log = logging.getLogger(__name__)
 
@@ -110,6 +113,7 @@ class Arrivals:
         self._identification = identification
         self._trust = trust
         self.connections = Connections()
+        self.front: TlsFront | None = None
         self._arrived: Counter[str] = Counter()
         self._second_ends = 0.0
         self._refused_until: dict[str, float] = {}
@@ -129,16 +133,19 @@ class Arrivals:
         is_watch = _is_watch(method, handler)
 
         async def receive(context: Any, stream: Any = None) -> Any:
+            """Return the request, and the context for the handler."""
             try:
-                return await self._request(context, weight, stream, is_watch=is_watch)
+                if self.front is not None:
+                    context = self.front.context_of(context, self._trust.trust())
+                return await self._request(context, weight, stream, is_watch=is_watch), context
             except DomainError as error:
                 await refuse(error, context)
 
         async def single(_: Any, context: Any) -> Any:
-            return await behaviour(await receive(context), context)
+            return await behaviour(*await receive(context))
 
         async def streaming(requests: Any, context: Any) -> AsyncIterator[Any]:
-            requests = await receive(context, requests if handler.request_streaming else None)
+            requests, context = await receive(context, requests if handler.request_streaming else None)
             async for response in behaviour(requests, context):
                 yield response
 
@@ -164,7 +171,7 @@ class Arrivals:
             # and an audit record of its refusal would only add to the load.
             if not (address := address_of(context.peer())):
                 raise InvalidField("request", "was cancelled")
-            sender = trust.sender_of(CallerCredentials(identity, address), wall_now())
+            sender = trust.sender_of(CallerCredentials(identity, address, bearer_token_of(context)), wall_now())
         if sender is None or sender.role is Role.NODE:
             return _complete(await context.read()) if stream is None else stream
         name, max_per_s, max_waiting = sender.name, MAX_PER_S, MAX_OPEN

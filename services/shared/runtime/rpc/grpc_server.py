@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import grpc
 from grpc_health.v1 import health_pb2_grpc
@@ -46,8 +46,11 @@ from services.shared.runtime.security.roles import (
     TRUST_OUTDATED,
     Role,
 )
-from services.shared.runtime.security.trust import CertificateRefused, TokenRefused, TrustOutdated
+from services.shared.runtime.security.trust import CertificateRefused, CredentialMissing, TokenRefused, TrustOutdated
 from services.shared.runtime.service import ServiceFailed
+
+if TYPE_CHECKING:
+    from services.shared.runtime.rpc.tls_front import TlsFront
 
 log = logging.getLogger(__name__)
 
@@ -63,6 +66,7 @@ _REFUSALS: Final[ErrorTable] = {
     NotPublic: ErrorRule(grpc.StatusCode.UNIMPLEMENTED, NOT_PUBLIC),
     ClusterNotAllowed: ErrorRule(grpc.StatusCode.PERMISSION_DENIED, CLUSTER_NOT_ALLOWED),
     TokenRefused: ErrorRule(grpc.StatusCode.UNAUTHENTICATED, TOKEN_REFUSED),
+    CredentialMissing: ErrorRule(grpc.StatusCode.UNAUTHENTICATED, TOKEN_REFUSED),
     CertificateRefused: ErrorRule(grpc.StatusCode.UNAUTHENTICATED, CERTIFICATE_REFUSED),
     TrustOutdated: ErrorRule(grpc.StatusCode.UNAVAILABLE, TRUST_OUTDATED),
     TooManyCalls: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOO_MANY_CALLS"),
@@ -217,6 +221,7 @@ class GrpcServer:
         replaced: Replaced = lambda _method, _request: None,
         discovery_endpoint: str = "",
         relay_to: Mapping[str, str] | None = None,
+        admits_tokens: bool = False,
     ) -> None:
         """Create a server; `listen` binds it.
 
@@ -230,6 +235,7 @@ class GrpcServer:
             replaced: Returns the value that a call replaces, for these records.
             discovery_endpoint: Address of discovery, for operators who are limited to some clusters.
             relay_to: Addresses of other processes of this node, by name, whose public methods this server relays.
+            admits_tokens: With TLS, a token suffices in place of a client certificate; see `tls_front`.
         """
         self._settings = settings
         self._services = tuple(name for name in services if name not in INTERNAL_SERVICES)
@@ -240,7 +246,10 @@ class GrpcServer:
         self._trust = trust = trust or TrustSource(settings)
         self._following: asyncio.Task[None] | None = None
         errors = ErrorInterceptor(domain, {**_REFUSALS, **table})
-        arrivals = Arrivals(self._identification, trust)
+        self._arrivals = arrivals = Arrivals(self._identification, trust)
+        self._has_front = admits_tokens and settings.tls_enabled
+        if self._has_front:  # It has its own limits, for three kinds of connections.
+            options = (("grpc.max_allowed_incoming_connections", 4_096), *options)
         self._connections = arrivals.connections
         public = any(path.split("/")[1] in services for path in public_method_descriptors())
         limits = CallLimits()
@@ -274,7 +283,9 @@ class GrpcServer:
         if problem:
             raise UnsafeListener(problem)
         await_free(host_port)
-        if self._settings.tls_enabled:
+        if self._has_front:
+            port = self._listen_behind_front(host_port)
+        elif self._settings.tls_enabled:
             port = int(self.grpc.add_secure_port(host_port, server_credentials(self._settings)))
         else:
             port = int(self.grpc.add_insecure_port(host_port))
@@ -282,6 +293,14 @@ class GrpcServer:
         if not self._settings.tls_enabled and is_loopback(host_port):
             self._identification.on_loopback(host_port.rpartition(":")[0].strip("[]"), port)
         return port
+
+    def _listen_behind_front(self, host_port: str) -> int:
+        # Imported here because only TLS needs `cryptography`, which takes 10 MB.
+        from services.shared.runtime.rpc.tls_front import TlsFront
+
+        self._arrivals.front = front = TlsFront(host_port, self._settings.tls_files)
+        self.grpc.add_insecure_port(front.inner_address)
+        return front.port
 
     def listen_or_fail(self, host_port: str) -> int:
         """Bind the listener of a service as `listen` does, or raise `ServiceFailed`."""
@@ -296,7 +315,14 @@ class GrpcServer:
             await self.set_serving(service, serving=False)
         self._following = asyncio.create_task(self._trust.run())
         await self.grpc.start()
+        if self.front is not None:
+            self.front.start()
         self._audit.start()
+
+    @property
+    def front(self) -> TlsFront | None:
+        """The TLS front of a server that admits tokens, once it listens."""
+        return self._arrivals.front
 
     @property
     def audit_trail(self) -> AuditTrail:
@@ -317,6 +343,8 @@ class GrpcServer:
         self._health.stop()
         self._relay.end_streams()
         await self.grpc.stop(STOP_GRACE_S)
+        if self.front is not None:
+            await self.front.stop()
         if self._following is not None:
             self._following.cancel()
             await asyncio.wait((self._following,))

@@ -13,6 +13,7 @@ from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.config.reloading import Reloading
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.rpc.grpc_client import follow, open_channel, resubscribe
+from services.shared.runtime.security.expiry import ExpiringCredentials
 from services.shared.runtime.security.trust import Trust
 
 if TYPE_CHECKING:
@@ -30,12 +31,14 @@ class TrustSource:
 
     Attributes:
         current: No change of more than some seconds ago is missing. Otherwise other callers than this node only read.
+        expiring: The credentials of its callers that must be replaced soon.
         problem: Why the certificates of this node cannot be read, so that nothing may be served; empty = they can.
     """
 
     def __init__(self, settings: ServiceSettings, *, follows_chains: bool = False) -> None:
         """Read the certificates of this node; see `GroupIssuers` for `follows_chains`."""
         self.current = True
+        self.expiring = ExpiringCredentials()
         self._node_names = settings.tls_node_names
         self._follows_chains = follows_chains
         self.problem = ""

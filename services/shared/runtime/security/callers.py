@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from services.shared.runtime.errors import InvalidField
+from services.shared.runtime.security.expiry import Lifetime
 from services.shared.runtime.security.identification import Identity
 from services.shared.runtime.security.roles import Role
 
@@ -66,12 +67,14 @@ class Caller:
         address: Where the call came from, `127.0.0.1:41234`; empty for `service`.
         role: The role that the caller has, for all clusters.
         clusters: Patterns on the aliases of further clusters that it may change as an operator.
+        expiring: Its certificate or token, if that must be replaced soon. Forwarded calls leave it out.
     """
 
     name: str
     address: str
     role: Role
     clusters: tuple[str, ...] = ()
+    expiring: Lifetime | None = None
 
     @classmethod
     def parse(cls, data: bytes) -> Self:
@@ -102,6 +105,12 @@ def current_caller() -> Caller:
 def set_caller(caller: Caller) -> None:
     """Set the caller of the call that the running task serves."""
     _caller.set(caller)
+
+
+def bearer_token_of(context: Any) -> str:
+    """Return the token in the metadata of a call; empty if it has none."""
+    scheme, _, token = str(dict(context.invocation_metadata() or ()).get("authorization", "")).partition(" ")
+    return token.strip() if scheme.lower() == "bearer" else ""
 
 
 def forwarded_caller() -> tuple[tuple[str, bytes], ...]:

@@ -159,6 +159,8 @@ class Identity:
 
 
 ANONYMOUS: Final = Identity("anonymous", own=True)
+WITHOUT_CERTIFICATE: Final = Identity("anonymous")
+"""A client with TLS that has no certificate. Only a token gives it a role."""
 UNKNOWN: Final = Identity("unix:?")
 """The kernel knows no open socket of the client: the client has disconnected, or the connection is relayed."""
 
@@ -190,6 +192,8 @@ def _names(facts: Any) -> frozenset[str]:
 def of_certificate(context: grpc.aio.ServicerContext[Any, Any]) -> Identity:
     """Return the identity of a caller with TLS: its common name, or else the first other name in its certificate."""
     facts = context.auth_context()
+    if not facts.get("x509_pem_cert"):
+        return WITHOUT_CERTIFICATE
     names, common = _names(facts), b"".join(facts.get("x509_common_name", ())).decode("utf-8", "replace")
     return Identity(
         f"cert:{common or min(names, default='?')}",
@@ -271,7 +275,7 @@ class Identification:
     """Identifies the callers of one server."""
 
     def __init__(self, *, certificates: bool) -> None:
-        """Create it for a server that does not listen yet; with `certificates`, every caller has one."""
+        """Create it for a server that does not listen yet; with `certificates`, it has TLS."""
         self._certificates = certificates
         self._loopback: LoopbackIdentities | None = None
 

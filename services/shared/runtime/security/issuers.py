@@ -22,6 +22,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from primacy.consensus.v1 import state_pb2
 
 from services.shared.runtime.security.certificates import NodeKeys, key_id, names_in
+from services.shared.runtime.security.expiry import Lifetime
 from services.shared.runtime.security.identification import Identity
 
 _REMEMBERED: Final = 4_096
@@ -91,6 +92,9 @@ class GroupIssuers:
     def refusal(self, identity: Identity) -> str:
         return self._refusal(identity.certificate or b"", identity.chain if self._follows_chains else b"")
 
+    def lifetime(self, identity: Identity) -> Lifetime | None:
+        return _lifetime_of(identity.certificate or b"")
+
     def _judge(self, pem: bytes, chain: bytes) -> str:
         try:
             certificate = x509.load_pem_x509_certificate(pem)
@@ -126,6 +130,15 @@ def _key_id_in(pem: bytes) -> str:
     with suppress(*_MALFORMED):
         return key_id(x509.load_pem_x509_certificate(pem).public_key())
     return ""
+
+
+@lru_cache(_REMEMBERED)
+def _lifetime_of(pem: bytes) -> Lifetime | None:
+    with suppress(*_MALFORMED, x509.UnsupportedGeneralNameType):
+        certificate = x509.load_pem_x509_certificate(pem)
+        name = next(iter(names_in(certificate)), "?")
+        return Lifetime(f"cert:{name}", certificate.not_valid_before_utc, certificate.not_valid_after_utc)
+    return None
 
 
 def _parsed(pem: bytes) -> Sequence[x509.Certificate]:

@@ -69,6 +69,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _O: "StartRecovery StartFailover StartSwitchover StartRejoin CancelRecovery Acknowledge",
         _A: "StartRebuild",
     },
+    "primacy.recovery.v1.ReplicaService": {_V: "GetReplicas WatchReplicas"},
     "primacy.recovery.v1.ClusterService": {
         _O: "PauseCluster ResumeCluster AdoptPrimary SplitCluster SetPartner ForgetMembers"
         " ConfirmData AcceptUpstream RemoveUpstream SetStandby UnsetStandby",

@@ -18,7 +18,8 @@ from primacy.consensus.v1 import registry_pb2, state_pb2
 
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.security.callers import Caller, CallerCredentials
-from services.shared.runtime.security.identification import Identity
+from services.shared.runtime.security.expiry import Lifetime
+from services.shared.runtime.security.identification import WITHOUT_CERTIFICATE, Identity
 from services.shared.runtime.security.roles import Grant, Role, carried, typed
 
 FIRST_MEMBER_ID: Final = 1
@@ -32,6 +33,14 @@ class TokenRefused(DomainError):
         return (
             "the bearer token is not known, was revoked or has expired: `primacy access token create` makes a new one"
         )
+
+
+@dataclass
+class CredentialMissing(DomainError):
+    """A client with TLS has presented neither a certificate nor a token."""
+
+    def __str__(self) -> str:
+        return "present a client certificate, or a token (`primacy access token create`) as bearer token"
 
 
 @dataclass
@@ -77,6 +86,9 @@ class Issuers(Protocol):
     def refusal(self, identity: Identity) -> str:
         """Return why the certificate of a caller is refused, such as `was revoked`; empty = it is accepted."""
 
+    def lifetime(self, identity: Identity) -> Lifetime | None:
+        """Return the life of a caller's certificate; None = it cannot be read."""
+
 
 class Trust:
     """The trust of the group at one revision, as one node applies it."""
@@ -105,13 +117,15 @@ class Trust:
         return is_direct and self._issuers is not None and self._issuers.is_own(identity.certificate)
 
     def caller_of(self, credentials: CallerCredentials, now: datetime) -> Caller:
-        """Return the caller with its role; raise `CertificateRefused`, `TokenRefused` or `TrustOutdated`."""
+        """Return the caller with its role, or raise one of the errors of this module."""
         identity, own = credentials.identity, self.is_own(credentials.identity)
+        if identity == WITHOUT_CERTIFICATE and not credentials.token:
+            raise CredentialMissing
         if identity.certificate is not None and not own:
             self._check_certificate(identity)
         name, grants = identity.name, self._grants_of(identity.names)
-        if credentials.token:
-            token = self._token(credentials.token, now)
+        token = self._token(credentials.token, now) if credentials.token else None
+        if token is not None:
             name, grants = f"token:{token.holder}", (*grants, *_grants((token.role,)))
         if own:
             return Caller(name, credentials.address, Role.NODE)
@@ -125,16 +139,32 @@ class Trust:
                 raise TrustOutdated
             return Caller(name, credentials.address, Role.REFUSED)
         role = max((grant.role for grant in grants if not grant.clusters), default=Role.VIEWER)
-        return Caller(name, credentials.address, role, tuple(grant.clusters for grant in grants if grant.clusters))
+        clusters = tuple(grant.clusters for grant in grants if grant.clusters)
+        expiring = None if role is Role.NODE else self._find_expiring(identity, token, now)  # Nodes check their files.
+        return Caller(name, credentials.address, role, clusters, expiring)
+
+    def _find_expiring(
+        self, identity: Identity, token: registry_pb2.BearerToken | None, now: datetime
+    ) -> Lifetime | None:
+        """Return the credential of a caller that must be replaced first, if one is due."""
+        lives: list[Lifetime | None] = []
+        if identity.certificate is not None and self._issuers is not None:
+            lives.append(self._issuers.lifetime(identity))
+        if token is not None:
+            created, expires = token.written.write_time.ToDatetime(UTC), token.expire_time.ToDatetime(UTC)
+            lives.append(Lifetime(f"token:{token.holder}", created, expires))
+        due = (life for life in lives if life is not None and life.is_due(now))
+        return min(due, key=lambda life: life.expire_time, default=None)
 
     def sender_of(self, credentials: CallerCredentials, now: datetime) -> Caller:
-        """Return the sender of a call, whatever its token, for limits and records.
+        """Return the sender of a call, for limits and records. Its token counts only if it has no certificate.
 
         The name in a refused certificate may be that of an innocent caller, so such a sender is named by its host.
         """
+        token = credentials.token if credentials.identity == WITHOUT_CERTIFICATE else ""
         try:
-            return self.caller_of(CallerCredentials(credentials.identity, credentials.address), now)
-        except (CertificateRefused, TrustOutdated):
+            return self.caller_of(CallerCredentials(credentials.identity, credentials.address, token), now)
+        except (CertificateRefused, CredentialMissing, TokenRefused, TrustOutdated):
             return Caller(f"refused:{credentials.host}", credentials.address, Role.REFUSED)
 
     def _check_certificate(self, identity: Identity) -> None:
