@@ -242,6 +242,22 @@ def test_failover_that_was_confirmed_without_a_loss_loses_nothing() -> None:
     run(script, THREE, "--durability async", node_count=1)
 
 
+def test_failover_is_rolled_back_if_only_its_fence_shows_a_loss_that_was_not_confirmed() -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, r2 = fleet.clusters[0].members
+        failover = pb.StartFailoverRequest(cluster=P)
+        failover.confirmed.CopyFrom(await impact_of(fleet, RECOVERY, failover))
+        with fleet.world.cut((p.host, r1.host)), fleet.world.cut((p.host, r2.host)):
+            await wait(fleet, 1)
+            await fleet.workstation.read(RECOVERY, failover)
+            assert await fleet.world.until(lambda: recoveries(fleet, RecoveryKind.FORCED_FAILOVER)[0].end_time, 120)
+
+        assert "the confirmed plan forbids" in recoveries(fleet, RecoveryKind.FORCED_FAILOVER)[0].error
+        assert fleet.clusters[0].published is p
+
+    run(script, THREE, "--durability async", node_count=1)
+
+
 def test_change_of_a_policy_states_each_value_and_is_bound_to_them() -> None:
     async def script(fleet: Fleet) -> None:
         cluster_id = fleet.clusters[0].cluster_id

@@ -9,8 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from primacy.advice.v1.impact_pb2 import Impact
-
 
 class DomainError(Exception):
     """A call failed for a reason that is reported to the caller.
@@ -219,10 +217,15 @@ class UpgradeUnfinished(DomainError):
 
 @dataclass
 class PlanChanged(DomainError):
-    """A request would do or give up more than the plan that its caller has confirmed; `news` has the sentences."""
+    """A request would do or give up more than the plan that its caller has confirmed.
+
+    Attributes:
+        news: The sentences about what is new.
+        impact: The `Impact` of the new plan. The cores import this module, so it names no generated class.
+    """
 
     news: str
-    impact: Impact
+    impact: Any
 
     def facts(self) -> dict[str, str]:
         return {"headline": self.impact.headline}

@@ -126,7 +126,11 @@ async def as_json(ask: Ask, line: str) -> Any:
 async def test_what_is_told_is_listed_until_it_is_taken_back(
     ask: Ask, begin: str, listed: str, end: str, text: str
 ) -> None:
-    assert re.fullmatch(r".+ (lasts until|now) .+\.\n", (await ask(begin)).replace("\n  ", " "))
+    async def last_sentence(line: str) -> str:
+        """Return the result of a command; that of a policy follows its values."""
+        return (await ask(line)).replace("\n  ", " ").splitlines()[-1]
+
+    assert re.fullmatch(r".+ (lasts until|now) .+\.", await last_sentence(begin))
     await ask(end)
     told = await as_json(ask, begin + " --owner ops")
     assert told["written"]["owner"] == "ops"
@@ -134,8 +138,8 @@ async def test_what_is_told_is_listed_until_it_is_taken_back(
     ((plural, items),) = found.items()
     assert items == [told]
     assert (await ask(listed)).startswith(text)
-    sentence = (await ask(end)).replace("\n  ", " ")
-    assert re.fullmatch(r".+ (has ended|was deleted|no longer .+|has its default again)\.\n", sentence)
+    sentence = await last_sentence(end)
+    assert re.fullmatch(r".+ (has ended|was deleted|no longer .+|has its default again)\.", sentence)
     assert (await as_json(ask, listed))[plural] == []
     await ask(end, code=3)
 
