@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
+from itertools import islice
 from typing import Final
 
 from services.recovery.core.model.operations import (
@@ -38,7 +39,8 @@ from services.shared.registry.durability import never_falls_back
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
 
-_TRIAL_TIME: Final = timedelta(milliseconds=500)
+_TRIAL_COMMITS: Final = 20
+_MAX_TRIAL_TIME: Final = timedelta(seconds=10)
 
 
 def configure(work: AnyWork) -> StepResult:
@@ -144,9 +146,10 @@ def _time_commits(work: AnyWork, trial: TimeCommits) -> None:
     """Return when commits have waited no longer than the limit for a replica, or raise `StepFailed`.
 
     The server's counters leave out the way from this node, and include the commits of applications. One fast sample is
-    enough: load delays some acknowledgements, and distance delays all.
+    enough: load delays some acknowledgements, and distance delays all. So the trial counts commits, not time: on an
+    overloaded host, a single sample can take a second.
     """
-    for _ in polls(_TRIAL_TIME):
+    for _ in islice(polls(_MAX_TRIAL_TIME), _TRIAL_COMMITS):
         before = work.session.count_commit_waits()
         if work.session.dialect.mariadb:
             work.send_all((ReleaseCommits(),))
