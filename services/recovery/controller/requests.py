@@ -43,6 +43,7 @@ from services.recovery.core.model.change import (
     Refused,
 )
 from services.recovery.core.model.cluster.situation import Situation, find_dead_intermediates, find_descendants
+from services.recovery.core.model.cluster.starts import find_start
 from services.recovery.core.model.errors import (
     GoalReached,
     LeaseLost,
@@ -655,6 +656,9 @@ class Requests:
         for group in group_servers_to_read(context):
             read = await asyncio.gather(*(self._node.executor.read(member, settings=True) for member in group))
             context = replace(context, cluster=context.cluster.with_readings(read))
+            for server in read:  # The change may set `read_only`, which hides how a MariaDB server has started.
+                if start := find_start(server):
+                    self._state.note_start(server.key, start)
         if request.kind is ChangeKind.INJECT_EMPTY:
             try:
                 request = replace(request, gtid_set=str(find_transactions_to_inject(context)))

@@ -142,6 +142,38 @@ async def test_distant_replica_does_not_slow_commits(lab: Lab, tmp_path: Path, f
         await shop.until(shop.is_protected)
 
 
+@pytest.mark.mysql
+async def test_trial_times_as_many_commits_from_a_slow_node(lab: Lab, tmp_path: Path) -> None:
+    fleet = await deploy(lab, "p -> r", Flavor.MYSQL, behind_proxies=True)
+    primary = fleet["p"]
+    primary.network.spare(lambda _: False)
+    await primary.network.delay(0.015)
+    async with shop_of(fleet, tmp_path) as shop:
+
+        async def failed_trials():
+            return [trial for trial in await shop.suite.node(1).recoveries() if "more than 5 ms" in trial.error]
+
+        trial_count = len(await shop.until(failed_trials))
+        counts = [int(await primary.status(f"Rpl_semi_sync_source_{answer}_tx")) for answer in ("yes", "no")]
+        assert sum(counts) >= 20 * trial_count
+
+
+@pytest.mark.mariadb
+async def test_primary_that_primacy_opens_for_the_first_time_is_known_to_start_read_only(
+    lab: Lab, tmp_path: Path
+) -> None:
+    fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB, options=OPTIONS)
+    for server in fleet:
+        await server.restart()  # The lab has set `read_only` by SQL.
+    async with suite_of(fleet, tmp_path) as suite:
+        shop = Shop(fleet, suite, Operator(suite, fleet))
+        await shop.until(lambda: shop.operator.run("cluster name set {p} shop"))
+        await shop.until(lambda: shop.operator.run("server read-only {p} off"))
+        await shop.until(shop.is_protected)
+        status = await shop.operator.run("status shop --wait --wait-timeout=20s", code=None)
+        assert "and lose nothing" in " ".join(status.split()), status
+
+
 async def is_not(condition) -> bool:
     return not await condition
 
