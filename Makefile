@@ -176,8 +176,9 @@ test-pythons: setup ## Run `make test` on the oldest and the newest Python, from
 	  UV_PYTHON=$$python $(MAKE) --no-print-directory test VENV=build/python-$$version || exit; \
 	done
 
-test-compose: setup ## Run the steps of the staging tutorial: failovers, a switchover, down and up; needs Docker [COMPOSE="docker compose"]
+test-compose: setup ## Run the staging tutorial, and the example project on MySQL 8.0 and MariaDB; needs Docker [COMPOSE="docker compose"]
 	@$(PYTHON) -m tests.staging $(COMPOSE)
+	@$(PYTHON) -m tests.staging_included $(COMPOSE)
 
 playground: setup default-lab ## Run servers, three nodes, an application and the web console until Ctrl-C; break what you like
 	@$(PYTHON) -m demo.playground

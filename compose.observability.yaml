@@ -29,15 +29,12 @@ services:
   collector:
     image: otel/opentelemetry-collector:0.141.0
     command: ["--config=/etc/collector.yaml"]
-    networks: [primacy]
     volumes: ["./compose/observability/collector.yaml:/etc/collector.yaml:ro"]
   traces:
     image: jaegertracing/all-in-one:1.76.0
-    networks: [primacy]
     ports: ["127.0.0.1:16686:16686"]
   prometheus:
     image: prom/prometheus:v3.8.0
-    networks: [primacy]
     volumes:
       - ./compose/observability/prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ./compose/observability/alerts.yaml:/etc/prometheus/alerts.yaml:ro
@@ -49,7 +46,6 @@ services:
     ports: ["127.0.0.1:9090:9090"]
   alertmanager:
     image: prom/alertmanager:v0.29.0
-    networks: [primacy]
     volumes: ["./compose/observability/alertmanager.yml:/etc/alertmanager/alertmanager.yml:ro"]
     ports: ["127.0.0.1:9093:9093"]
   grafana:
@@ -57,7 +53,6 @@ services:
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer
-    networks: [primacy]
     volumes:
       - ./compose/observability/grafana/provisioning:/etc/grafana/provisioning:ro
       - ./compose/observability/grafana/dashboards:/var/lib/grafana/dashboards:ro

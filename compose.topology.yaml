@@ -1,20 +1,8 @@
 # A primary and two replicas for the nodes of compose.yaml to manage: docs/how-to/deploy.md. The accounts are for staging only.
 # With these servers the nodes act, have no TLS, and let every user of the host do everything.
 
-x-mysqld: &mysqld
-  image: ${MYSQL_IMAGE:-mysql:9.7}
-  restart: unless-stopped  # A server shuts down after a rebuild. `docker compose kill` does not restart it.
-  networks: [primacy]
-  environment:
-    MYSQL_ROOT_PASSWORD: staging-only
-    MYSQL_ROOT_HOST: "%"
-  stop_grace_period: 30s
-  healthcheck:
-    test: ["CMD-SHELL", "mysql -h 127.0.0.1 -uroot -pstaging-only -e 'SELECT 1' >/dev/null 2>&1"]
-    interval: 15s
-    timeout: 10s
-    retries: 30
-    start_period: 10m
+x-server: &server
+  extends: {file: compose/server.yaml, service: server}
 
 x-open: &open
   PRIMACY_ALL_ALLOW_PLAINTEXT: "true"
@@ -30,6 +18,8 @@ x-recovery: &recovery
   environment:
     <<: *open
     PRIMACY_RECOVERY_POLICY: ${PRIMACY_POLICY:-act}
+    PRIMACY_ALL_MYSQL_REPLICATION_USER: repl
+    PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE: /run/secrets/mysql_password
 
 x-gateway: &gateway
   environment: *open
@@ -66,60 +56,59 @@ services:
   node3-recovery: *recovery
   node3-gateway: *gateway
 
-  haproxy:
-    command: ["haproxy", "-W", "-db", "-f", "/etc/primacy/haproxy.cfg"]
-    volumes:
-      - ./compose/haproxy.cfg:/etc/primacy/haproxy.cfg:ro
-      - ./services/ctl/views/primacy.lua:/etc/primacy/primacy.lua:ro
+  routes:
+    extends: {file: compose/tools.yaml, service: routes}
+    environment: {PRIMACY_NODES: "node1,node2,node3"}
 
-  # It is healthy once the cluster is, so `docker compose up --wait` returns when an application can write.
+  haproxy:
+    extends: {file: compose/tools.yaml, service: haproxy}
+    depends_on: {routes: {condition: service_completed_successfully}}
+
   cli:
-    command: ["sh", "/etc/primacy/setup.sh"]
+    extends: {file: compose/tools.yaml, service: cli}
     environment:
       <<: *open
       CONSOLE_URL: http://127.0.0.1:${PRIMACY_PORT_PREFIX:-140}56
-    volumes: ["./compose/setup.sh:/etc/primacy/setup.sh:ro"]
+    # With all of them, `docker compose up app` starts the whole staging for an application that depends on `cli`.
     depends_on:
-      node1-discovery: {condition: service_healthy}
-    healthcheck:
-      test: ["CMD", "test", "-e", "/tmp/ready"]
-      interval: 5s
-      start_period: 10m
+      haproxy: {condition: service_started}
+      node1-consensus: {condition: service_started}
+      node1-discovery: {condition: service_started}
+      node1-analysis: {condition: service_started}
+      node1-recovery: {condition: service_started}
+      node1-gateway: {condition: service_started}
+      node2-consensus: {condition: service_started}
+      node2-discovery: {condition: service_started}
+      node2-analysis: {condition: service_started}
+      node2-recovery: {condition: service_started}
+      node2-gateway: {condition: service_started}
+      node3-consensus: {condition: service_started}
+      node3-discovery: {condition: service_started}
+      node3-analysis: {condition: service_started}
+      node3-recovery: {condition: service_started}
+      node3-gateway: {condition: service_started}
 
   mysql1:
-    <<: *mysqld
+    <<: *server
     hostname: mysql1
     ports: ["127.0.0.1:${PRIMACY_PORT_PREFIX:-140}81:3306"]
-    command: >-
-      mysqld --server-id=1 --report-host=mysql1 --report-port=3306 --read-only=ON --skip-name-resolve --log-bin=binlog
-      --gtid-mode=ON --enforce-gtid-consistency=ON --log-replica-updates=ON --relay-log-recovery=ON --replica-net-timeout=4
-    volumes:
-      - ./compose/mysql/server.sql:/docker-entrypoint-initdb.d/1-server.sql:ro
-      - mysql1:/var/lib/mysql
+    volumes: ["mysql1:/var/lib/mysql"]
+    configs: [{source: tutorial, target: /seed}]
 
   mysql2:
-    <<: *mysqld
+    <<: *server
     hostname: mysql2
     ports: ["127.0.0.1:${PRIMACY_PORT_PREFIX:-140}82:3306"]
-    command: >-
-      mysqld --server-id=2 --report-host=mysql2 --report-port=3306 --read-only=ON --skip-name-resolve --log-bin=binlog
-      --gtid-mode=ON --enforce-gtid-consistency=ON --log-replica-updates=ON --relay-log-recovery=ON --replica-net-timeout=4
-    volumes:
-      - ./compose/mysql/server.sql:/docker-entrypoint-initdb.d/1-server.sql:ro
-      - ./compose/mysql/replica.sql:/docker-entrypoint-initdb.d/2-replica.sql:ro
-      - mysql2:/var/lib/mysql
+    volumes: ["mysql2:/var/lib/mysql"]
 
   mysql3:
-    <<: *mysqld
+    <<: *server
     hostname: mysql3
     ports: ["127.0.0.1:${PRIMACY_PORT_PREFIX:-140}83:3306"]
-    command: >-
-      mysqld --server-id=3 --report-host=mysql3 --report-port=3306 --read-only=ON --skip-name-resolve --log-bin=binlog
-      --gtid-mode=ON --enforce-gtid-consistency=ON --log-replica-updates=ON --relay-log-recovery=ON --replica-net-timeout=4
-    volumes:
-      - ./compose/mysql/server.sql:/docker-entrypoint-initdb.d/1-server.sql:ro
-      - ./compose/mysql/replica.sql:/docker-entrypoint-initdb.d/2-replica.sql:ro
-      - mysql3:/var/lib/mysql
+    volumes: ["mysql3:/var/lib/mysql"]
+
+configs:
+  tutorial: {file: ./compose/tutorial}
 
 # The passwords of your own servers never reach these open nodes, whatever `.env` says.
 secrets:
@@ -130,3 +119,4 @@ volumes:
   mysql1: {}
   mysql2: {}
   mysql3: {}
+  routes: {}

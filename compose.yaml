@@ -16,7 +16,6 @@ x-host: &host
   <<: *service
   command: ["sleep", "infinity"]
   init: true
-  networks: [primacy]
   extra_hosts: ["host.docker.internal:host-gateway"]
 
 # `up --wait` fails at the first unhealthy container, so a busy host gets five minutes.
@@ -115,7 +114,6 @@ services:
       <<: *tls
       PRIMACY_NODES: node1,node2,node3
       CONSOLE_URL: https://127.0.0.1:${PRIMACY_PORT_PREFIX:-140}56
-    networks: [primacy]
     volumes:
       - cli:/var/lib/primacy
       - cli-tls:/etc/primacy-tls:ro
@@ -135,7 +133,6 @@ services:
     restart: unless-stopped
     # A new container has another host name and address. Without this, primacy would report the former one as silent.
     environment: {PRIMACY_ROUTER_ID: haproxy}
-    networks: [primacy]
     volumes: ["haproxy-tls:/etc/primacy-tls:ro"]
     ports:
       - 127.0.0.1:${PRIMACY_WRITE_PORT:-13306}:3306
@@ -192,9 +189,6 @@ secrets:
     file: ${PRIMACY_MYSQL_PASSWORD_FILE:-./compose/mysql_password}
   reader_password:
     file: ${PRIMACY_READER_PASSWORD_FILE:-./compose/mysql_password}
-
-networks:
-  primacy: {}
 
 volumes:
   cli: {}

@@ -34,6 +34,7 @@ nav:
       - how-to/try-it.md
       - how-to/install.md
       - how-to/deploy.md
+      - how-to/staging.md
       - how-to/migrating-from-orchestrator.md
   - Understand:
       - concepts/failover.md

@@ -21,11 +21,12 @@ _OTHER_USERS: Final = {
     Task.ADMIT_HOSTS: "`primacy`, without `--account-host`",
 }
 _MYSQL: Final = Dialect.of_session("8.4.0")
+_MARIADB: Final = Dialect.of_session("10.11.0-MariaDB")
 _SERVERS: Final = {
     "MySQL 8.4 and later": _MYSQL,
     "MySQL 8.0": Dialect.of_session("8.0.33"),
     "MySQL 5.7": Dialect.of_session("5.7.44"),
-    "MariaDB 10.11 and later": Dialect.of_session("10.11.0-MariaDB"),
+    "MariaDB 10.11 and later": _MARIADB,
 }
 _GRANT: Final = re.compile(
     r"^GRANT .+ ON \*\.\* TO '?(primacy(?:_reader)?)'?@'(.+)';$(\nGRANT INSERT ON mysql\.plugin TO .+;$)?", re.MULTILINE
@@ -37,9 +38,13 @@ def _grant(user: str, host: str, dialect: Dialect) -> str:
     return "\n".join(f"{grant};" for grant in grants)
 
 
-def with_current_grants(text: str) -> str:
-    """Return a text in which each global `GRANT` to one of the two accounts has the privileges for MySQL."""
-    return _GRANT.sub(lambda match: _grant(match[1], match[2], _MYSQL), text)
+def with_current_grants(path: Path) -> str:
+    """Return a file's text in which each global `GRANT` to one of the two accounts has the current privileges.
+
+    They are those for MySQL, unless the file is named `mariadb`.
+    """
+    dialect = _MARIADB if path.stem == "mariadb" else _MYSQL
+    return _GRANT.sub(lambda match: _grant(match[1], match[2], dialect), path.read_text(encoding="utf-8"))
 
 
 def accounts_page() -> str:

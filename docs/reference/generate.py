@@ -167,7 +167,7 @@ PAGES: Final[dict[str, Callable[[], str]]] = {
 
 if __name__ == "__main__":
     for path in GRANTING_FILES:
-        path.write_text(with_current_grants(path.read_text(encoding="utf-8")), encoding="utf-8")
+        path.write_text(with_current_grants(path), encoding="utf-8")
     ROLES_PAGE.write_text(with_current_decision(ROLES_PAGE.read_text(encoding="utf-8")), encoding="utf-8")
     README.write_text(with_current_figures(README.read_text(encoding="utf-8")), encoding="utf-8")
     for name, page in PAGES.items():

@@ -29,7 +29,7 @@ _OWN_CODE: Final = {
     "pools": ("tests/examples/", "examples/", "clients/"),
     "test-install": ("tests/install/", "deploy/"),
     "test-helm": ("tests/install/", "deploy/helm/", "Dockerfile"),
-    "test-compose": ("tests/staging.py", "compose", "Dockerfile"),
+    "test-compose": ("tests/staging", "examples/staging/", "compose", "Dockerfile"),
     "soak": ("tests/faults/",),
 }
 """For each stage that does not use pytest, the prefixes of the paths whose change repeats it."""

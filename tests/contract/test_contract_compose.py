@@ -47,6 +47,9 @@ def load(name: str) -> dict[str, Any]:
 
 SUITE = load("compose.yaml")
 TOPOLOGY = load("compose.topology.yaml")
+LIGHT = load("compose/ci.yaml")
+SERVER = load("compose/server.yaml")
+TOOLS = load("compose/tools.yaml")
 
 
 SERVERS = {name: service for name, service in TOPOLOGY["services"].items() if name.startswith("mysql")}
@@ -94,9 +97,11 @@ def settings_of(kind: type[SettingsT], node: str, tls_volumes: Path | None = Non
     return read_settings(kind, {**variables, CONFIG_VARIABLE: str(ROOT / SUITE["configs"][config["source"]]["file"])})
 
 
-def sign_certificates(volumes: Path) -> None:
+def run_script(name: str, directory: Path, **variables: str) -> None:
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    subprocess.run(["sh", ROOT / "compose/certificates.sh", volumes], env={**os.environ, "PATH": path}, check=True)
+    subprocess.run(
+        ["sh", ROOT / "compose" / name, directory], env={**os.environ, "PATH": path, **variables}, check=True
+    )
 
 
 @pytest.fixture(scope="module")
@@ -104,7 +109,7 @@ def tls_volumes(tmp_path_factory: pytest.TempPathFactory) -> Path:
     volumes = tmp_path_factory.mktemp("volumes")
     for mount in SUITE["services"]["certificates"]["volumes"][1:]:
         (volumes / mount.rpartition("/")[2]).mkdir()
-    sign_certificates(volumes)
+    run_script("certificates.sh", volumes)
     return volumes
 
 
@@ -124,7 +129,7 @@ def test_nodes_act_by_default_only_on_the_staging_servers(node: str, tls_volumes
 
 def test_next_start_keeps_the_certificates(tls_volumes: Path) -> None:
     before = {file: file.read_bytes() for file in tls_volumes.glob("*/*")}
-    sign_certificates(tls_volumes)
+    run_script("certificates.sh", tls_volumes)
     assert {file: file.read_bytes() for file in tls_volumes.glob("*/*")} == before
 
 
@@ -173,25 +178,54 @@ def test_the_base_image_is_a_variable() -> None:
     assert re.search(r"^FROM \$\{?PYTHON_IMAGE\}?", dockerfile, re.MULTILINE)
 
 
-def test_every_staging_server_starts_read_only_with_an_id_of_its_own() -> None:
-    assert set(SERVERS) == {"mysql1", "mysql2", "mysql3"}
-    for name, server in SERVERS.items():
-        assert {"--read-only=ON", f"--server-id={name[-1]}"} <= set(server["command"].split())
+@pytest.mark.parametrize("variant", [TOPOLOGY, LIGHT], ids=["full", "light"])
+@pytest.mark.parametrize("name", ["mysql1", "mysql2", "mysql3"])
+def test_a_staging_server_has_the_name_of_its_service_and_keeps_its_data(variant: dict[str, Any], name: str) -> None:
+    service = variant["services"][name]
+    assert (service["extends"]["service"], service["hostname"]) == ("server", name)
+    assert f"{name}:/var/lib/mysql" in service["volumes"]
+    assert name in variant["volumes"]
+
+
+@pytest.mark.parametrize("name", SETTINGS)
+def test_the_node_of_the_light_variant_has_valid_settings(name: str) -> None:
+    settings = read_settings(SETTINGS[name], {**environment(LIGHT["services"]["node1"]), CONFIG_VARIABLE: ""})
+    assert (settings.node, settings.address.host) == ("node1", "node1")
+
+
+def test_the_light_variant_has_no_fixed_port_so_that_jobs_can_share_a_host() -> None:
+    ports = [port for service in LIGHT["services"].values() for port in service.get("ports", ())]
+    assert [re.sub(r"\$\{\w+:-\}", "", port) for port in ports] == ["127.0.0.1::3306", "127.0.0.1::3307"]
+
+
+def test_passwords_of_own_servers_never_reach_the_open_nodes() -> None:
+    assert TOPOLOGY["secrets"] == {name: {"file": "./compose/mysql_password"} for name in SUITE["secrets"]}
+    assert not re.search(r"\$\{\w*PASSWORD", json.dumps([TOPOLOGY, LIGHT, SERVER, TOOLS]))
 
 
 def test_the_staging_topology_only_adds_to_services_there_are() -> None:
-    assert set(TOPOLOGY["services"]) <= {*SERVERS, *SUITE["services"]}
+    assert set(TOPOLOGY["services"]) <= {*SERVERS, "routes", *SUITE["services"]}
     for node in NODES:
         seeds = environment(TOPOLOGY["services"][f"{node}-discovery"])["PRIMACY_DISCOVERY_SEEDS"]
         assert seeds.split(",") == [f"{name}:3306" for name in SERVERS]
 
 
-def test_haproxy_has_the_configuration_that_the_command_prints() -> None:
+@pytest.mark.parametrize(
+    ("more_servers", "clusters"),
+    [
+        ("", ["staging"]),
+        ("orders1,orders2", ["staging", "orders"]),
+        ("orders2, eu-2-db1, orders1 eu-2-db2,", ["staging", "orders", "eu-2-db"]),
+    ],
+)
+def test_haproxy_routes_each_cluster_in_the_order_of_its_first_server(
+    tmp_path: Path, more_servers: str, clusters: list[str]
+) -> None:
+    run_script("routes.sh", tmp_path, MORE_SERVERS=more_servers, **TOPOLOGY["services"]["routes"]["environment"])
     gateways = Gateways(tuple(f"{node}:14056" for node in NODES), 14059, follows_dns=True)
-    printed = configuration(
-        gateways, [RoutedCluster("staging", ())], "0.0.0.0:3306", "10s", Path("/tmp/primacy.routes")
-    )
-    assert printed.partition("\n")[2] in (ROOT / "compose" / "haproxy.cfg").read_text(encoding="utf-8")
+    routed = [RoutedCluster(name, ()) for name in clusters]
+    printed = configuration(gateways, routed, "0.0.0.0:3306", "10s", Path("/tmp/primacy.routes"))
+    assert (tmp_path / "haproxy.cfg").read_text(encoding="utf-8").strip() == printed.strip()
 
 
 def test_haproxy_is_the_same_router_in_a_new_container() -> None:
@@ -199,26 +233,16 @@ def test_haproxy_is_the_same_router_in_a_new_container() -> None:
 
 
 def test_every_variable_is_listed_in_the_env_file() -> None:
-    used = set(re.findall(r"\$\{(\w+)", json.dumps([SUITE, TOPOLOGY])))
+    used = set(re.findall(r"\$\{(\w+)", json.dumps([SUITE, TOPOLOGY, SERVER, TOOLS])))
     assert used == set(re.findall(r"^#(\w+)=", (ROOT / ".env").read_text(encoding="utf-8"), re.MULTILINE))
 
 
-@pytest.mark.parametrize("name", ["mysql1", "mysql2", "mysql3"])
-def test_a_staging_server_can_fail_over_by_gtid(name: str) -> None:
-    service = SERVERS[name]
-    assert re.match(r"\$\{MYSQL_IMAGE:-\S+\}$", service["image"])
-    assert service["healthcheck"]["test"]
-    assert f"{name}:/var/lib/mysql" in service["volumes"]
-    assert name in TOPOLOGY["volumes"]
-    needed = {"--gtid-mode=ON", "--enforce-gtid-consistency=ON", "--log-replica-updates=ON", f"--report-host={name}"}
-    assert needed <= set(service["command"].split())
-
-
 def test_files_that_containers_mount_are_there() -> None:
-    for service in (*SUITE["services"].values(), *TOPOLOGY["services"].values()):
-        for mount in service.get("volumes", ()):
-            source = mount.split(":")[0]
-            assert not source.startswith("./") or (ROOT / source).is_file()
+    for directory, files in ((ROOT, (SUITE, TOPOLOGY)), (ROOT / "compose", (LIGHT, SERVER, TOOLS))):
+        for service in (service for file in files for service in file["services"].values()):
+            for mount in service.get("volumes", ()):
+                source = mount.split(":")[0]
+                assert not source.startswith("./") or (directory / source).exists()
     for secret in SUITE["secrets"].values():
         assert (ROOT / secret["file"].partition(":-")[2].removesuffix("}")).is_file()
 

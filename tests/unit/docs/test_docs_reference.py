@@ -22,11 +22,12 @@ def test_page_is_what_the_code_says(name: str) -> None:
     assert (HERE / name).read_text(encoding="utf-8") == PAGES[name](), "run `make docs`"
 
 
-def test_every_file_grants_the_privileges_that_preflight_checks() -> None:
+def test_every_file_grants_the_privileges_that_preflight_checks(tmp_path) -> None:
     for path in GRANTING_FILES:
-        text = path.read_text(encoding="utf-8")
-        assert with_current_grants(text) == text, f"{path.name}: run `make docs`"
-    assert "SYSTEM_USER" in with_current_grants("GRANT SELECT ON *.* TO primacy@'%';")
+        assert with_current_grants(path) == path.read_text(encoding="utf-8"), f"{path.name}: run `make docs`"
+    for name, privilege in (("mysql.sql", "SYSTEM_USER"), ("mariadb.sql", "SLAVE MONITOR")):
+        (tmp_path / name).write_text("GRANT SELECT ON *.* TO primacy@'%';", encoding="utf-8")
+        assert privilege in with_current_grants(tmp_path / name)
 
 
 def test_page_about_roles_has_the_tables_of_the_decision() -> None:

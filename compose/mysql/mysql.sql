@@ -1,5 +1,5 @@
--- Accounts, schema and settings of every staging server. Not logged: every server starts with the same, and no replica
--- with errant transactions; what the image itself logged before is reset.
+-- Accounts and plugins of a MySQL server. Not logged: every server starts with the same, and no replica with errant
+-- transactions. What the image itself logged before is reset.
 SET sql_log_bin = 0;
 CREATE USER primacy@'%' IDENTIFIED BY 'staging-only';
 GRANT SELECT, PROCESS, REPLICATION CLIENT, REPLICATION SLAVE, EVENT, RELOAD, REPLICATION_SLAVE_ADMIN, SYSTEM_VARIABLES_ADMIN, CONNECTION_ADMIN, SYSTEM_USER, PERSIST_RO_VARIABLES_ADMIN, BINLOG_ADMIN, CLONE_ADMIN, BACKUP_ADMIN ON *.* TO 'primacy'@'%';
@@ -11,15 +11,11 @@ CREATE USER repl@'%' IDENTIFIED BY 'staging-only';
 GRANT REPLICATION SLAVE ON *.* TO repl@'%';
 CREATE USER app@'%' IDENTIFIED BY 'staging-only';
 GRANT ALL ON app.* TO app@'%';
+CREATE DATABASE app;
 INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so';
 INSTALL PLUGIN rpl_semi_sync_replica SONAME 'semisync_replica.so';
 INSTALL PLUGIN clone SONAME 'mysql_clone.so';
-CREATE DATABASE app;
-CREATE TABLE app.writes (id BIGINT PRIMARY KEY AUTO_INCREMENT, at TIMESTAMP(3) DEFAULT CURRENT_TIMESTAMP(3));
-SET @reset = IF(@@log_bin, 'RESET BINARY LOGS AND GTIDS', 'DO 0');
+-- MySQL 8.2 has renamed the statement.
+SET @reset = 'RESET MASTER' /*!80200 , @reset = 'RESET BINARY LOGS AND GTIDS' */;
 PREPARE reset_gtids FROM @reset;
 EXECUTE reset_gtids;
--- Every server starts read-only, and primacy makes the primary writable. As an option of mysqld, super_read_only would
--- also stop the initialization of the image.
-SET PERSIST_ONLY read_only = ON;
-SET PERSIST_ONLY super_read_only = ON;
