@@ -62,6 +62,7 @@ nav:
           - Commands: reference/commands.md
           - JSON output: reference/json.md
           - reference/settings.md
+          - reference/fleet-file.md
           - Accounts: reference/accounts.md
           - gRPC API: reference/api.md
           - reference/grpcurl.md

@@ -73,12 +73,13 @@ class ScriptedProcess:
     began: float = field(default_factory=time.monotonic)
 
     @classmethod
-    def start(cls, instances: int, fleet: Fleet) -> ScriptedProcess:
+    def start(cls, instances: int, fleet: Fleet, cluster_size: int = 0) -> ScriptedProcess:
         """Start it; it answers like a replica of a real fleet."""
         command = ("nice", "-n", str(_NICE), sys.executable, "-m", "benchmarks.wire_server")
         scripted = cls(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
         real, account = fleet["r2"], fleet.credentials.root
-        scripted.tell(instances=instances, host=real.host, port=real.port, user=account.user, password=account.password)
+        login = {"host": real.host, "port": real.port, "user": account.user, "password": account.password}
+        scripted.tell(instances=instances, cluster_size=cluster_size, **login)
         return scripted
 
     def tell(self, **facts: object) -> dict[str, int]:
@@ -93,7 +94,7 @@ class ScriptedProcess:
     def close(self) -> None:
         """End it."""
         self.process.kill()
-        self.process.wait()
+        self.process.communicate()
 
 
 @dataclass(frozen=True)
@@ -157,13 +158,13 @@ async def measure(instances: int, seconds: float, modes: Sequence[str]) -> None:
 
 
 @asynccontextmanager
-async def running_scene(instances: int) -> AsyncIterator[Scene]:
+async def running_scene(instances: int, cluster_size: int = 0) -> AsyncIterator[Scene]:
     """Start everything; end it when the block ends."""
-    clusters = layout(instances)
+    clusters = layout(instances, cluster_size)
     with tempfile.TemporaryDirectory(prefix="primacy-bench-") as directory:
         async with Lab() as lab:
             real, early = await lab.deploy(_TOPOLOGY), await lab.deploy(_TOPOLOGY)
-            scripted = ScriptedProcess.start(instances, real)
+            scripted = ScriptedProcess.start(instances, real, cluster_size)
             try:
                 seeds = (
                     real.primary.endpoint,
@@ -233,9 +234,9 @@ async def measure_cost(scene: Scene, seconds: float) -> None:
 
 async def _cpu_percents(processes: Mapping[str, int], seconds: float) -> dict[str, float]:
     """Return the share of a core that each process uses in the next seconds."""
-    before, start_s = {name: _cpu_s(pid) for name, pid in processes.items()}, time.monotonic()
+    before, start_s = {name: cpu_s(pid) for name, pid in processes.items()}, time.monotonic()
     await asyncio.sleep(seconds)
-    return {name: (_cpu_s(pid) - before[name]) / (time.monotonic() - start_s) * 100 for name, pid in processes.items()}
+    return {name: (cpu_s(pid) - before[name]) / (time.monotonic() - start_s) * 100 for name, pid in processes.items()}
 
 
 async def measure_series(scene: Scene) -> None:
@@ -327,7 +328,8 @@ async def measure_center(scene: Scene) -> None:
         silence.end()
 
 
-def _cpu_s(pid: int) -> float:
+def cpu_s(pid: int) -> float:
+    """Return the processor time of a process so far."""
     # proc(5): utime and stime are fields 14 and 15; the name in parentheses may hold blanks.
     fields: list[Any] = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")

@@ -6,6 +6,7 @@ that change replication or `read_only` take effect, so that a recovery finds wha
 
 from __future__ import annotations
 
+import os
 import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,7 +18,8 @@ from uuid import NAMESPACE_DNS, uuid5
 from benchmarks.recorded import Cells, Recorder, Result, framed, status
 from services.discovery.core.probes.statements import SELECT_DUMP_UUIDS
 
-PORT: Final = 13306
+PORT: Final = int(os.environ.get("SCRIPTED_PORT") or 13306)
+"""The port of every scripted server. Two fleets on one machine need different ones."""
 CENTERS: Final = 4
 """Data centres. Each cluster has servers in all of them, as far as it has so many."""
 CENTER_PATTERN: Final = r"^127\.(?P<data_center>1\d)\."
@@ -41,10 +43,11 @@ def cluster_sizes(instances: int) -> list[int]:
     return sizes
 
 
-def layout(instances: int) -> list[list[str]]:
-    """Return the addresses of the servers of each cluster, its primary first."""
+def layout(instances: int, cluster_size: int = 0) -> list[list[str]]:
+    """Return the addresses of the servers of each cluster, its primary first; without a size, the sizes vary."""
     clusters, number = [], 0
-    for cluster, size in enumerate(cluster_sizes(instances)):
+    sizes = [cluster_size] * (instances // cluster_size) if cluster_size else cluster_sizes(instances)
+    for cluster, size in enumerate(sizes):
         addresses = []
         for member in range(size):
             center = (cluster + member) % CENTERS
@@ -99,18 +102,19 @@ class ScriptedServer:
 class WireFleet:
     """All servers of a fleet, and their answers."""
 
-    def __init__(self, instances: int, replica: Recorder) -> None:
+    def __init__(self, instances: int, replica: Recorder, cluster_size: int = 0) -> None:
         """Make clusters whose primaries take writes.
 
         Args:
             instances: About how many servers.
             replica: A real replica, asked once for each statement.
+            cluster_size: As for `layout`.
         """
         self._replica = replica
         self._began = time.monotonic()
         self.version = replica.version
         self.servers: dict[str, ScriptedServer] = {}
-        for addresses in layout(instances):
+        for addresses in layout(instances, cluster_size):
             self._add(addresses)
 
     def _add(self, addresses: Sequence[str]) -> None:

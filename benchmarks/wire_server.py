@@ -85,7 +85,8 @@ async def main() -> None:
     told = json.loads(sys.stdin.readline())
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    fleet = WireFleet(told["instances"], Recorder(told["host"], told["port"], told["user"], told["password"]))
+    recorder = Recorder(told["host"], told["port"], told["user"], told["password"])
+    fleet = WireFleet(told["instances"], recorder, told.get("cluster_size", 0))
     loop = asyncio.get_running_loop()
     with socket.create_server(("0.0.0.0", PORT), backlog=_BACKLOG) as listener:
         server = await loop.create_server(lambda: Session(fleet), sock=listener, backlog=_BACKLOG)

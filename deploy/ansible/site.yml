@@ -20,6 +20,17 @@
     - role: primacy
       primacy_component: agent
 
+- name: Declare the fleet
+  hosts: primacy_nodes[0]
+  become: true
+  gather_facts: false
+  tasks:
+    - name: Apply the fleet file
+      ansible.builtin.include_role:
+        name: primacy
+        tasks_from: fleet.yml
+      when: primacy_fleet_file is defined
+
 - name: Set up the routers
   hosts: primacy_routers
   become: true

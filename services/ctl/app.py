@@ -130,6 +130,8 @@ _SECTIONS: Final[Mapping[str, Mapping[str, tuple[str, str | _Noun]]]] = {
         "undrain": ("return to service", "planned_work:undrain"),
         "add": ("add a blank server", "planned_work:add"),
         "retire": ("remove a server for good", "planned_work:retire"),
+        "export": ("write the fleet file", "fleet:export"),
+        "apply": ("apply a fleet file", "fleet:apply"),
     },
     "Set up": {
         "up": ("try it on this machine", "up:up"),

@@ -34,6 +34,7 @@ from primacy.recovery.v1 import (
     cluster_pb2_grpc,
     event_pb2_grpc,
     export_pb2_grpc,
+    fleet_pb2_grpc,
     health_pb2,
     health_pb2_grpc,
     notification_pb2_grpc,
@@ -115,6 +116,7 @@ EVENTS: Final = Api(Service.RECOVERY, event_pb2_grpc.EventServiceStub)
 TOPOLOGY: Final = Api(Service.RECOVERY, topology_pb2_grpc.TopologyServiceStub)
 CLUSTERS: Final = Api(Service.RECOVERY, cluster_pb2_grpc.ClusterServiceStub)
 PLANNED_WORK: Final = Api(Service.RECOVERY, planned_work_pb2_grpc.PlannedWorkServiceStub)
+FLEET: Final = Api(Service.RECOVERY, fleet_pb2_grpc.FleetServiceStub)
 EXPORTS: Final = Api(Service.RECOVERY, export_pb2_grpc.ExportServiceStub)
 NOTIFICATIONS: Final = Api(Service.RECOVERY, notification_pb2_grpc.NotificationServiceStub)
 GROUP: Final = Api(Service.CONSENSUS, consensus_pb2_grpc.GroupServiceStub)

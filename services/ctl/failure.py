@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import grpc
@@ -37,8 +37,11 @@ EXIT_CODES: Final = (
 class CtlError(Exception):
     """A command cannot continue; `reason` is that of a service's refusal, else empty."""
 
-    def __init__(self, message: str, exit_code: Exit, reason: str = "") -> None:
+    def __init__(
+        self, message: str, exit_code: Exit, reason: str = "", violations: Sequence[tuple[str, str]] = ()
+    ) -> None:
         super().__init__(message)
+        self.violations = violations
         self.reason = reason
         self.exit_code = exit_code
 
@@ -90,7 +93,9 @@ def exit_code_of(code: grpc.StatusCode) -> Exit:
 def describe(where: str, error: RemoteError) -> CtlError:
     """Return the user's error for a failed call to `where`: what happened, and what to do next."""
     exit_code = Exit.REFUSED if error.reason == "NOT_PUBLIC" else exit_code_of(error.code)
-    return CtlError(f"{where}: {_error_text(error)}{_next_step(where, error)}", exit_code, error.reason)
+    return CtlError(
+        f"{where}: {_error_text(error)}{_next_step(where, error)}", exit_code, error.reason, error.violations
+    )
 
 
 def delay_text(where: str, error: RemoteError) -> str:

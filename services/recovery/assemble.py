@@ -19,6 +19,7 @@ from primacy.recovery.v1 import (
     agent_pb2_grpc,
     cluster_pb2_grpc,
     event_pb2_grpc,
+    fleet_pb2_grpc,
     health_pb2_grpc,
     node_report_pb2_grpc,
     notification_pb2_grpc,
@@ -31,6 +32,7 @@ from primacy.recovery.v1 import (
 
 from services.recovery.api.agent_server import AgentRenewals, AgentServicer
 from services.recovery.api.cluster_server import CLUSTER_SERVICE_NAME, ClusterServicer
+from services.recovery.api.fleet_server import FLEET_SERVICE_NAME, FleetServicer
 from services.recovery.api.health_server import (
     EVENT_SERVICE_NAME,
     HEALTH_SERVICE_NAME,
@@ -104,6 +106,7 @@ from services.recovery.integrations.publish.withdrawal import Withdrawals
 from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
 from services.recovery.jobs.drills import Drills
 from services.recovery.jobs.errant import ErrantTransactions
+from services.recovery.jobs.fleet.apply import FleetRequests
 from services.recovery.jobs.planned_work import PlannedWorkRequests
 from services.recovery.jobs.purge import BinaryLogs
 from services.recovery.jobs.verify.verifier import Verifier
@@ -137,6 +140,7 @@ _SERVICES: Final = (
     TOPOLOGY_SERVICE_NAME,
     CLUSTER_SERVICE_NAME,
     PLANNED_WORK_SERVICE_NAME,
+    FLEET_SERVICE_NAME,
     NOTIFICATION_SERVICE_NAME,
     HEALTH_SERVICE_NAME,
     REPORT_SERVICE_NAME,
@@ -401,6 +405,8 @@ class _Parts:
         recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(self.app), server)
         planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(work, server)
         cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(self.records, self.forgetting), server)
+        fleet = FleetRequests(self.records, self.consensus, self.monitoring, self.forgetting)
+        fleet_pb2_grpc.add_FleetServiceServicer_to_server(FleetServicer(fleet), server)
         agent_pb2_grpc.add_AgentServiceServicer_to_server(self.agents, server)
         health_pb2_grpc.add_HealthServiceServicer_to_server(health, server)
         event_pb2_grpc.add_EventServiceServicer_to_server(EventServicer(self.events), server)

@@ -246,7 +246,7 @@ def _filter_of(request: audit_pb2.ListAuditRecordsRequest) -> Callable[[audit_pb
         return (
             caller in f"{record.caller}\n{record.claimed_name}".lower()
             and method in record.method.lower()
-            and text in f"{record.arguments}\n{record.replaced}".lower()
+            and text in "\n".join((record.arguments, record.replaced, *record.changes)).lower()
         )
 
     return matches

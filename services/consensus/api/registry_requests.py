@@ -29,7 +29,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1 import state_pb2
 
 from services.consensus.api.convert import MAX_TEXT, nanoseconds_to_proto, text_from_request, uuid_from_request
-from services.consensus.core.state.commands import ItemMask, Origin, PutItem, RemoveItem
+from services.consensus.core.state.commands import ItemMask, ItemWrite, Origin, PutItem, RemoveItem
 from services.consensus.core.state.registry import (
     FLEET,
     MAX_DOWNTIME_MS,
@@ -270,6 +270,15 @@ def remove_from_request(kind: Kind, request: Any) -> RemoveItem:
         expected_index=lambda: _expected_index(kind, request),
     )
     return RemoveItem(parts["origin"], kind.name, key_of(kind, parts["item"]), parts["expected_index"])
+
+
+def write_from_request(request: state_pb2.DeclaredItem) -> ItemWrite:
+    """Return the write or deletion of a whole item, checked like the request for it alone; or raise `InvalidField`."""
+    kind = KINDS[request.item.WhichOneof("item") or ""]
+    if request.remove:
+        return ItemWrite(kind.name, key_of(kind, item_from_request(kind, request.item, kind.key)), None)
+    item = _checked_item(kind, request.item, None)
+    return ItemWrite(kind.name, key_of(kind, item), item.SerializeToString(deterministic=True))
 
 
 def redeem_from_request(request: state_pb2.RedeemJoinTokenRequest, stored: Item) -> PutItem:

@@ -298,6 +298,17 @@ def _set_cluster(request: Any, cluster_id: str) -> None:
     setattr(scope, cluster_field(scope), cluster_id)
 
 
+def check_strict_timeout(policy: registry_pb2.Policy, registry: Registry) -> None:
+    """Raise `InvalidField` unless the durability allows the short failure timeout of a policy.
+
+    The state machine does not check the timeout, because it must never prevent a lower durability in an outage.
+    """
+    durability = values_of(policy).get("durability") or registry.policy_of(policy.cluster_id).as_intended().durability
+    if durability is None or not durability.is_strict:
+        problem = "may be below 2 s only under a strict durability, where a needless failover loses nothing"
+        raise InvalidField("policy.failure_timeout", problem)
+
+
 class RegistryServicer(pb_grpc.RegistryServiceServicer):
     """Downtimes, promotion rules, tags, pools, names, policies and settings."""
 
@@ -358,7 +369,10 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
         """Write an item; raise `InstanceUnknown` or `ClusterUnknown` for what is probably misspelled."""
         command = put_from_request(kind, request)
         if kind.name == POLICY:
-            await self._check_policy(registry_pb2.Policy.FromString(command.data))
+            policy = registry_pb2.Policy.FromString(command.data)
+            require_supported(policy, self._app.loop.machine.group.version)
+            if has_strict_timeout(policy):
+                check_strict_timeout(policy, await read_registry(self._app, linearizable=True, min_index=0))
         instances, cluster_id = subjects_of(item_from_request(kind, request, kind.key))
         if (instances or cluster_id) and not request.force:
             published = self._app.loop.machine.directory.get(cluster_id) is not None
@@ -372,20 +386,6 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
                 if problem := why_site_is_misspelt(request.site, sites):
                     raise InvalidField("site", f"{problem}, or --force to rename the site")
         return await self._write(command, request)
-
-    async def _check_policy(self, policy: registry_pb2.Policy) -> None:
-        """Refuse fields that need a newer group version, and a failure timeout that the durability does not allow.
-
-        The state machine does not check the timeout, because it must never prevent a lower durability in an outage.
-        """
-        require_supported(policy, self._app.loop.machine.group.version)
-        if has_strict_timeout(policy):
-            registry = await read_registry(self._app, linearizable=True, min_index=0)
-            inherited = registry.policy_of(policy.cluster_id).as_intended()
-            durability = values_of(policy).get("durability") or inherited.durability
-            if durability is None or not durability.is_strict:
-                problem = "may be below 2 s only under a strict durability, where a needless failover loses nothing"
-                raise InvalidField("policy.failure_timeout", problem)
 
     async def _write(self, command: RegistryCommand, request: Any) -> Item:
         """Commit a command, or only return what it would do to the newest committed state."""
@@ -417,7 +417,6 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
     async def WatchRegistry(
         self, request: registry_pb2.WatchRegistryRequest, context: Any
     ) -> AsyncIterator[registry_pb2.WatchRegistryResponse]:
-        first = True
         async for delta in watch_registry(self._app.loop, progress_interval_s(context)):
             staleness = convert.nanoseconds_to_proto(self._app.staleness_ns())
             changed = chunks([item.message for item in delta.changed])
@@ -429,9 +428,8 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
                     revision=delta.revision,
                     changed=new,
                     removed=gone,
-                    complete=not first or number == len(parts),
+                    complete=number == len(parts),
                     policy_revision=delta.policy_revision,
                     staleness=staleness,
                     group_version=delta.group_version,
                 )
-            first = False

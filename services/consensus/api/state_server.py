@@ -10,6 +10,7 @@ from primacy.consensus.v1 import state_pb2 as pb
 from primacy.consensus.v1 import state_pb2_grpc
 
 from services.consensus.api import convert
+from services.consensus.api.declarations import write_declarations
 from services.consensus.api.journal_server import AuditServicer
 from services.consensus.api.registry_requests import KINDS, record_from_request, redeem_from_request
 from services.consensus.api.registry_server import RegistryServicer, read_registry
@@ -58,6 +59,11 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
 
     async def SetKnownAgent(self, request: pb.SetKnownAgentRequest, context: Any) -> pb.SetKnownAgentResponse:
         return pb.SetKnownAgentResponse(known_agent=(await self._registry.put(KINDS["known_agent"], request)).value)
+
+    async def WriteDeclarations(
+        self, request: pb.WriteDeclarationsRequest, context: Any
+    ) -> pb.WriteDeclarationsResponse:
+        return await write_declarations(self._app, request)
 
     async def CreateJoinToken(self, request: pb.CreateJoinTokenRequest, context: Any) -> pb.CreateJoinTokenResponse:
         await self._record_own_signer()

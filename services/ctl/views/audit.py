@@ -67,7 +67,8 @@ def _extra(record: pb.AuditRecord, replaced: str) -> Line:
     former = f"  formerly {_brief(replaced)}" if replaced else ""
     recovery = f"  recovery {record.recovery_id}" if record.recovery_id else ""
     further = f"  and {record.further_refusals} further refused calls" if record.further_refusals else ""
-    return line(dim(former + recovery + further))
+    changes = f"  changed {'; '.join(record.changes)}" if record.changes else ""
+    return line(dim(former + changes + recovery + further))
 
 
 def _brief(text: str, without: str = "") -> str:

@@ -20,7 +20,7 @@ from primacy.consensus.v1 import (
     state_pb2_grpc,
 )
 
-from services.recovery.core.model.errors import AntiFlapping, RecoveryOpen
+from services.recovery.core.model.errors import AntiFlapping, DeclarationRefused, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.model.step import Step
@@ -68,6 +68,9 @@ LEASE: Final = "recovery"
 _WRITE_TIMEOUT_S: Final = 2.0
 _USER_TIMEOUT_S: Final = 5.0
 """Longest wait for the commit of what a user decides."""
+_DECLARATIONS_TIMEOUT_S: Final = 30.0
+_TOO_LARGE: Final = (grpc.StatusCode.RESOURCE_EXHAUSTED, "")
+"""How gRPC itself refuses a long message."""
 _CHECK_TIMEOUT_S: Final = 2.5
 """A response is useful for as long as the lease lasts, which is seconds on an overloaded node."""
 _HELD: Final = frozenset({lease_pb2.KeepAliveResponse.STATE_LIVE, lease_pb2.KeepAliveResponse.STATE_DRAINING})
@@ -192,21 +195,32 @@ class ConsensusClient:
         return primary_from_proto((await self._update(fencing_token, entry, request)).record)
 
     async def update_cluster(self, fencing_token: int, entry: ClusterRecord, update: RecordUpdate) -> ClusterRecord:
-        request = journal_pb2.UpdateClusterRequest(
-            notes=members_to_proto(update.notes),
-            forgotten=update.forgotten,
-            pause=None if update.pause is None else pause_to_proto(update.pause),
-            partner=update.partner,
-            upstreams=upstreams_to_proto(update.upstreams),
-            planned_work=None if update.planned_work is None else planned_work_to_proto(update.planned_work),
-            merged_cluster_id=update.merged_cluster_id,
-        )
-        if update.resume:
-            request.resume = True
-        response = await self._update(fencing_token, entry, request)
+        response = await self._update(fencing_token, entry, _update_to_proto(update))
         if not response.applied:
             raise RecordChanged(response.record.version, entry.version)
         return primary_from_proto(response.record)
+
+    async def write_declarations(
+        self, request: state_pb2.WriteDeclarationsRequest, updates: Sequence[tuple[ClusterRecord, RecordUpdate]]
+    ) -> Sequence[state_pb2.WriteDeclarationsResponse.Refusal]:
+        """Send a request with changes of records; raise `RecordChanged` if it is based on an outdated state."""
+        for record, update in updates:
+            request.updates.add(
+                fencing_token=request.fencing_token, cluster_id=record.cluster_id, expected_version=record.version
+            ).MergeFrom(_update_to_proto(update))
+        try:
+            return list((await self.state.WriteDeclarations(request, timeout=_DECLARATIONS_TIMEOUT_S)).refusals)
+        except grpc.aio.AioRpcError as error:
+            remote = parse_error(error)
+            if remote.reason == "FLEET_CHANGED":
+                raise RecordChanged(0, 0) from None
+            if remote.reason == "COMMAND_TOO_LARGE" or (remote.code, remote.reason) == _TOO_LARGE:
+                raise DeclarationRefused(
+                    "the changes exceed the 1 MiB of a log entry: apply a part of the file first"
+                ) from None
+            if remote.reason == "UPGRADE_UNFINISHED" or remote.code is grpc.StatusCode.INVALID_ARGUMENT:
+                raise DeclarationRefused(remote.message) from None
+            _raise("", remote)
 
     async def name_cluster(self, cluster_id: str, alias: str, owner: str) -> None:
         request = registry_pb2.SetClusterNameRequest(cluster=cluster_id, alias=alias, owner=owner, force=True)
@@ -337,6 +351,21 @@ def lease_told(token: int, message: lease_pb2.KeepAliveResponse) -> LeaseState |
         return None
     draining = message.state == lease_pb2.KeepAliveResponse.STATE_DRAINING
     return replace(lease_from_proto(token, message.validity), draining=draining)
+
+
+def _update_to_proto(update: RecordUpdate) -> journal_pb2.UpdateClusterRequest:
+    request = journal_pb2.UpdateClusterRequest(
+        notes=members_to_proto(update.notes),
+        forgotten=update.forgotten,
+        pause=None if update.pause is None else pause_to_proto(update.pause),
+        partner=update.partner,
+        upstreams=upstreams_to_proto(update.upstreams),
+        planned_work=None if update.planned_work is None else planned_work_to_proto(update.planned_work),
+        merged_cluster_id=update.merged_cluster_id,
+    )
+    if update.resume:
+        request.resume = True
+    return request
 
 
 def _within() -> dict[str, Any]:

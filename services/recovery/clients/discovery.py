@@ -9,6 +9,7 @@ import grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.topology.v1.topology_pb2 import Cluster, SchemaComparison
 
+from services.recovery.core.model.errors import DeclarationRefused
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.paging import MAX_PAGE_SIZE
 from services.shared.runtime.rpc.status import parse_error
@@ -21,6 +22,7 @@ _SCHEMAS_TIMEOUT_S: Final = 18.0
 """With a wait of 10 s for the rows, this is below the default timeout of `primacy verify`."""
 _TIMEOUT_S: Final = 8.0
 """Discovery waits up to 5 s for the other nodes."""
+_CLUSTER_TIMEOUT_S: Final = 30.0
 _REFRESH_TIMEOUT_S: Final = 2.0
 
 
@@ -66,6 +68,15 @@ class DiscoveryClient:
         except grpc.aio.AioRpcError as error:
             return parse_error(error).message
         return ""
+
+    async def find_cluster(self, seed: InstanceKey) -> str:
+        """Discover a server for the caller, and return the ID of its cluster; or raise `DeclarationRefused`."""
+        request = discovery_pb2.DiscoverRequest(instance=str(seed))
+        try:
+            response = await self._stub.Discover(request, timeout=_CLUSTER_TIMEOUT_S, metadata=forwarded_caller())
+        except grpc.aio.AioRpcError as error:
+            raise DeclarationRefused(parse_error(error).message) from None
+        return str(response.instance.cluster_id)
 
     async def refresh(self, endpoint: InstanceKey) -> Instance | None:
         request = discovery_pb2.RefreshRequest(instance=str(endpoint))

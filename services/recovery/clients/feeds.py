@@ -34,6 +34,7 @@ from services.recovery.messages.convert import (
     record_from_proto,
 )
 from services.shared.group.follower import ConsensusFollower
+from services.shared.registry.items import Registry
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.rpc.grpc_client import Lose, Take, follow, resubscribe
 from services.shared.runtime.system import in_thread
@@ -84,6 +85,7 @@ class Feeds:
         self._changed = changed
         self._led = led
         self._apply_keys = apply_keys
+        self._unfinished_registry: Registry | None = None
         self._misplaced: InstanceKey | None = None
         self._follower = TopologyFollower()
         self._is_topology_known = False
@@ -257,10 +259,14 @@ class Feeds:
 
     def _take_registry(self, message: registry_pb2.WatchRegistryResponse, first: bool) -> None:
         self._apply_keys(message, first)
-        if first or self._node_state.registry.is_changed_by(message) or "registry" not in self._node_state.synced:
-            registry = self._node_state.registry.after(message, first=first)
-            self._node_state.change_registry(registry, complete=message.complete)
-            self._changed()
+        state, unfinished = self._node_state, self._unfinished_registry
+        if first or unfinished or state.registry.is_changed_by(message) or "registry" not in state.synced:
+            registry = (unfinished or state.registry).after(message, first=first)
+            # A long change, such as a fleet file, comes in several messages, and takes effect as a whole.
+            self._unfinished_registry = None if message.complete else registry
+            if message.complete or first:
+                state.change_registry(registry, complete=message.complete)
+                self._changed()
 
 
 def _read_ahead(instances: Iterable[Instance]) -> None:

@@ -56,7 +56,7 @@ class ServerKeys:
                     pin = self._replicated[server] = item.server_key.fingerprint
                     if (local := self._local.get(server, pin)) == pin or not extends(local, pin):
                         self._local.pop(server, None)
-            self._complete = message.complete
+            self._complete = message.complete or (self._complete and not first)
             # A node of an older release would not find its server's key in a pin that has a certificate.
             self._may_write = message.group_version >= GroupVersion.V0_4
 

@@ -88,7 +88,7 @@ class Policies:
             # A switchover there would make the backend read-only, and then lose the lease that it needs to continue.
             sources = {name: source for name, source in policy.sources.items() if name != "mode"}
             return replace(policy, mode=Mode.OBSERVE, sources=sources, is_shared_backend=True)
-        return policy
+        return replace(policy, mode=Mode.OBSERVE) if self._node_state.awaits_policy(cluster_id) else policy
 
     @property
     def circuit_breaker(self) -> CircuitBreaker:

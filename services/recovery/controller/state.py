@@ -103,6 +103,7 @@ class NodeState:
     store_ids: frozenset[str] = frozenset()
     """Those of all members, also of members that were removed since this process started. Any thread may read it."""
     other_groups: dict[str, OtherGroup] = field(default_factory=dict)
+    _settled_ids: frozenset[str] | None = None
     """By cluster ID, the other primacy group that acts on it. Only the leader looks for them."""
     searched_clusters: set[str] | None = None
     """The clusters in which this leader has looked for another group; None = this node never looks."""
@@ -199,6 +200,15 @@ class NodeState:
         else:
             self.other_groups[cluster_id] = other
         self._note_gates([Scope(cluster_id)])
+
+    def observe_clusters_but(self, cluster_ids: frozenset[str] | None) -> None:
+        """Only observe all other clusters, which a fleet file is adding with their policies; None ends that."""
+        observed = [Scope(key) for key in self.snapshot.clusters if self.awaits_policy(key)]
+        self._settled_ids = cluster_ids
+        self._note_gates(observed)
+
+    def awaits_policy(self, cluster_id: str) -> bool:
+        return self._settled_ids is not None and bool(cluster_id) and cluster_id not in self._settled_ids
 
     def note_start(self, server: InstanceKey, start: Start) -> None:
         """Keep how a MariaDB server has started, because any later `SET` hides that."""

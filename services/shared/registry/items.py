@@ -62,6 +62,18 @@ _PLACES: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "setting": ("settings", lambda setting: setting.name),
 }
 """Attribute of `Registry` and key there, by field of `RegistryItem`."""
+DECLARED_KINDS: Final = ("setting", "policy", "cluster_name", "instance_site", "promotion_rule")
+"""The kinds of items that a fleet file declares."""
+
+
+def declared_version(items: Iterable[tuple[str, int, bool]]) -> str:
+    """Return the version of the items of `DECLARED_KINDS`, given kind, log index and whether it expires for each.
+
+    A write raises the highest index, and a deletion lowers the count. Promotion rules that expire are left out, because
+    scripts renew them all the time.
+    """
+    indexes = [index for kind, index, expires in items if not (expires and kind == "promotion_rule")]
+    return f"{len(indexes)}/{max(indexes, default=0)}"
 
 
 @dataclass(frozen=True)
@@ -106,7 +118,9 @@ class Registry:
             if kind is None or kind not in _PLACES:
                 continue  # The key of a server, a join token, or a kind that a later version added.
             (name, key_of), value = _PLACES[kind], getattr(item, kind)
-            table = tables.setdefault(name, dict(getattr(before, name)))
+            if name not in tables:
+                tables[name] = dict(getattr(before, name))
+            table = tables[name]
             table.pop(key_of(value), None)
             if stays:
                 table[key_of(value)] = value
@@ -123,6 +137,14 @@ class Registry:
             instances |= {key_from_proto(endpoint) for pool in pools for endpoint in pool.instances}
         named = _changed(before.names, self.names)
         return {*spans, *map(Scope, named), *(Scope(instance=instance) for instance in instances)}
+
+    @cached_property
+    def declared_version(self) -> str:
+        return declared_version(
+            (kind, item.written.log_index, expires(item))
+            for kind in DECLARED_KINDS
+            for item in getattr(self, _PLACES[kind][0]).values()
+        )
 
     @cached_property
     def tags_of(self) -> Mapping[InstanceKey, tuple[Tag, ...]]:
@@ -220,6 +242,11 @@ def _changed(before: Mapping[Any, object], after: Mapping[Any, object]) -> set[A
     if before is after:
         return set()
     return {key for key in before.keys() | after.keys() if before.get(key) is not after.get(key)}
+
+
+def expires(item: Any) -> bool:
+    """Return whether an item was set for a limited time."""
+    return hasattr(item, "expire_time") and item.HasField("expire_time")
 
 
 def holds_at(span: pb.Downtime, now: datetime) -> bool:

@@ -190,6 +190,14 @@ class RecordChanged(DomainError):
 
 
 @dataclass
+class FleetChanged(DomainError):
+    """What is declared about the fleet has changed since a plan was made for it."""
+
+    def __str__(self) -> str:
+        return "the fleet or the file has changed since the plan; nothing was changed, review a new plan"
+
+
+@dataclass
 class EpochChanged(DomainError):
     """The primary of a cluster has changed since the caller saw it."""
 

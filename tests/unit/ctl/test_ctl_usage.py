@@ -49,11 +49,11 @@ def test_mistakes_of_usage_exit_with_2(arguments: tuple[str, ...], capsys: pytes
     assert shown.err
 
 
-def test_help_lists_at_most_31_commands_on_one_screen(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_at_most_33_commands_on_one_screen(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--help"]) == 0
 
     shown, names = capsys.readouterr().out, [path[0] for path, _ in load_commands() if len(path) == 1]
-    assert len(names) <= 31
+    assert len(names) <= 33
     assert all(f"  {name}  " in shown for name in names)
     assert len(shown.splitlines()) <= ROWS
     assert max(map(len, shown.splitlines())) <= COLUMNS

@@ -229,6 +229,31 @@ class UpdateCluster(LogCommand, frozen=True, tag="update_cluster"):
     merged_cluster_id: str = ""
 
 
+class ItemWrite(Struct, frozen=True, array_like=True):
+    """An item without an end, with fields as in `PutItem`; `data` is None to delete it. Thousands fit in one entry."""
+
+    kind: str
+    key: str
+    data: bytes | None
+
+
+class WriteDeclarations(LogCommand, frozen=True, kw_only=True, tag="write_declarations"):
+    """Write items and change records of clusters, all or none.
+
+    The leader has checked the items against the state of `expected_version`, so no member spends time on their rules.
+
+    Attributes:
+        expected_version: What `Registry.declared_version` must be.
+    """
+
+    origin: Origin
+    fencing_token: int
+    expected_version: str
+    items: tuple[ItemWrite, ...]
+    updates: tuple[UpdateCluster, ...]
+    version: Literal[4] = 4  # type: ignore[assignment]  # The older commands keep their stored type.
+
+
 class RegisterRecovery(LogCommand, frozen=True, tag="register_recovery"):
     """Open a recovery, with its first steps; a cluster has at most one that is open (F7).
 
@@ -350,6 +375,7 @@ Command = (
     | PublishPrimary
     | UpdateCluster
     | RegistryCommand
+    | WriteDeclarations
     | EndDue
     | RaiseGroupVersion
     | AddAuditRecords

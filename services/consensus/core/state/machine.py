@@ -43,6 +43,7 @@ from services.consensus.core.state.commands import (
     ReleaseLease,
     UnknownCommand,
     UpdateCluster,
+    WriteDeclarations,
 )
 from services.consensus.core.state.directory import PrimaryDirectory, PublishedPrimary, is_same_server
 from services.consensus.core.state.group import GroupTable
@@ -78,7 +79,7 @@ from services.consensus.core.state.rows import (
 )
 from services.consensus.core.state.trust import revocations_of
 from services.shared.group_version import MAX_GROUP_VERSION
-from services.shared.runtime.errors import DomainError, EpochChanged, RecordChanged, StaleFencingToken
+from services.shared.runtime.errors import DomainError, EpochChanged, FleetChanged, RecordChanged, StaleFencingToken
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
@@ -234,6 +235,8 @@ class Machine:
                 return self.leases.expire(command), None
             case PublishPrimary():
                 return self._publish(index, now_ms, command)
+            case WriteDeclarations():
+                return self._declare(index, now_ms, command)
             case NoteStop():
                 return self.journal.note_stop(index, command)
             case AcknowledgeRecoveries():
@@ -258,6 +261,26 @@ class Machine:
         if changes and command.kind == "cluster_name":
             self.directory.note_change(command.key, index)
         return changes, answer
+
+    def declarations_refusal(self, command: WriteDeclarations) -> DomainError | None:
+        """Return what has changed since the declarations were checked; None = nothing."""
+        if not self.leases.is_live(RECOVERY_LEASE, command.fencing_token):
+            return self._stale(command.fencing_token)
+        for update in command.updates:
+            if (version := self.clusters.get(update.cluster_id).version) != update.expected_version:
+                return RecordChanged(version, update.expected_version)
+        return None if self.registry.declared_version == command.expected_version else FleetChanged()
+
+    def _declare(self, index: int, now_ms: int, command: WriteDeclarations) -> tuple[tuple[Change, ...], Result]:
+        if refusal := self.declarations_refusal(command):
+            return (), refusal
+        changes = [*self.registry.write_all(index, now_ms, command)]
+        for write in command.items:
+            if write.kind == "cluster_name":
+                self.directory.note_change(write.key, index)
+        for update in command.updates:
+            changes += self._update_cluster(index, now_ms, update)[0]
+        return tuple(changes), index
 
     def _write_under_lease(
         self,

@@ -28,7 +28,14 @@ from services.consensus.core.errors import (
     RecoveriesDisabled,
     RegistryFull,
 )
-from services.consensus.core.state.commands import ItemMask, PutItem, RegisterRecovery, RegistryCommand, RemoveItem
+from services.consensus.core.state.commands import (
+    ItemMask,
+    PutItem,
+    RegisterRecovery,
+    RegistryCommand,
+    RemoveItem,
+    WriteDeclarations,
+)
 from services.consensus.core.state.encoded_fields import fields_by_number
 from services.consensus.core.state.rows import ITEMS, REVISIONS, Change, ChangeIndex, Row, RowsOf, delete, put
 from services.shared.group_version import MIN_GROUP_VERSION, GroupVersion
@@ -315,6 +322,30 @@ class Registry:
         del self._items[item.kind][item.key]
         return self._noted(index, (delete(ITEMS, (item.kind, item.key)),)), item
 
+    @property
+    def declared_version(self) -> str:
+        """Changes with each item that a fleet file can declare; see `shared.declared_version`."""
+        items = (item for kind in shared.DECLARED_KINDS for item in self._items[kind].values())
+        return shared.declared_version((item.kind, item.log_index, item.end_ms is not None) for item in items)
+
+    def write_all(self, index: int, now_ms: int, command: WriteDeclarations) -> tuple[Change, ...]:
+        """Write and delete items without checking them."""
+        changes, origin = [], command.origin
+        for write in command.items:
+            if write.data is not None:
+                item = Item(write.kind, write.key, write.data, now_ms, None, origin.owner, origin.reason, index, now_ms)
+                self._insert(item)
+                changes.append(put(ITEMS, msgspec.structs.astuple(item)))
+            elif self._items[write.kind].pop(write.key, None) is not None:
+                changes.append(delete(ITEMS, (write.kind, write.key)))
+        return self._noted(index, tuple(changes))
+
+    def copy(self) -> Registry:
+        """Return a registry with the same items, in which writes can be tried."""
+        trial = Registry({}, self._group_version)
+        trial._items.update({kind: dict(items) for kind, items in self._items.items()})
+        return trial
+
     def validate(self, now_ms: int, command: RegistryCommand) -> Item | DomainError:
         """Return the answer to a command, and change nothing. The item keeps its log index; 0 = it would be new."""
         held = self._held(now_ms, command)
@@ -349,13 +380,14 @@ class Registry:
             item = _updated_item(held, item, command.mask)
         if isinstance(item, DomainError):
             return item
+        return self.refusal(item, sets_degrade_after=bool(sets_degrade_after)) or item
+
+    def refusal(self, item: Item, *, sets_degrade_after: bool) -> DomainError | None:
+        """Return why an item cannot be stored beside the others; None = it can."""
         # A stored value does not keep an operator from lowering the durability in an emergency.
         is_checked = sets_degrade_after and not item.value.instance
         if is_checked and not self.policy_of(item.value.cluster_id, item).as_intended().is_strict:
             return Contradiction("degrade_after", "needs a strict durability: also set the durability `strict`")
-        return self._refusal(item) or item
-
-    def _refusal(self, item: Item) -> DomainError | None:
         rule, others = RULES.get(item.kind), self._items[item.kind]
         if item.kind == POLICY:
             refusal = _contradiction(item, others, self._group_version())

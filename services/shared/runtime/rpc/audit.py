@@ -111,6 +111,8 @@ class _Writer:
 
 def _is_recorded(message: Message, field: Any) -> bool:
     """Return whether a field is recorded. Boolean fields always are: `read_only` is what `SetReadOnly` is about."""
+    if field.name == "document":  # The record has its difference instead.
+        return False
     if field.is_repeated:
         return len(getattr(message, field.name)) > 0
     if field.has_presence:
@@ -129,6 +131,9 @@ RECORDED: Final = frozenset(method for method, role in REQUIRED.items() if role 
     "/primacy.consensus.v1.StateService/RedeemJoinToken",
 }
 """Full names of the methods whose calls are recorded; each has a single request."""
+_APPLY_FLEET: Final = "/primacy.recovery.v1.FleetService/ApplyFleet"
+_MAX_DIFFERENCE: Final = 5_000
+"""Bytes of changed values in a record, which has at most 8 KiB."""
 _MAX_NAME: Final = 200
 _MAX_REQUEST: Final = 32 << 10
 _STATUS_DETAILS: Final = "grpc-status-details-bin"
@@ -168,6 +173,8 @@ class AuditInterceptor(HandlerInterceptor):
                 response = await handler.unary_unary(request, context)
                 with _no_call_fails(method):
                     record.recovery_id = recovery_id_of(method, response)
+                    if method == _APPLY_FLEET:
+                        add_difference(record, request, response)
                 return response
 
         async def stream(request: Any, context: Any) -> AsyncIterator[Any]:
@@ -256,6 +263,21 @@ def recovery_id_of(method: str, response: Any) -> str:
         response = _message_type(method, "output_type").FromString(response)
     recovery, change = getattr(response, "recovery", None), getattr(response, "change", None)
     return str(getattr(recovery, "recovery_id", "") or getattr(change, "recovery_id", ""))
+
+
+def add_difference(record: pb.AuditRecord, request: bytes, response: Any) -> None:
+    """Record what a fleet file has changed, and its arguments whatever its size: the caller has the role."""
+    message = _message_type(record.method, "input_type").FromString(request)
+    record.claimed_name, record.arguments = shown(_claimed_name(message), _MAX_NAME), message_text(message)
+    if isinstance(response, bytes):
+        response = _message_type(record.method, "output_type").FromString(response)
+    changes, room = () if message.validate_only else response.impact.value_changes, _MAX_DIFFERENCE
+    for number, change in enumerate(changes):
+        text = shown(f"{change.scope} {change.name}: {change.before} -> {change.after}", _MAX_VALUE)
+        if (room := room - len(text.encode()) - 3) < 0:
+            record.changes.append(f"{_MORE} {len(changes) - number} more")
+            return
+        record.changes.append(text)
 
 
 def _reason(metadata: Any) -> str:

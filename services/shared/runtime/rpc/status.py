@@ -96,6 +96,7 @@ COMMON_ERRORS: Final[ErrorTable] = {
     errors.UpgradeUnfinished: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "UPGRADE_UNFINISHED"),
     errors.NoLeader: ErrorRule(grpc.StatusCode.UNAVAILABLE, "NO_LEADER", _retry_info),
     errors.StaleFencingToken: ErrorRule(grpc.StatusCode.ABORTED, "STALE_FENCING_TOKEN"),
+    errors.FleetChanged: ErrorRule(grpc.StatusCode.ABORTED, "FLEET_CHANGED"),
     errors.DependencyUnavailable: ErrorRule(grpc.StatusCode.UNAVAILABLE, "DEPENDENCY_UNAVAILABLE", _retry_info),
     errors.WatcherTooSlow: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "WATCHER_TOO_SLOW"),
     errors.TooManyStreams: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOO_MANY_STREAMS"),
@@ -154,6 +155,7 @@ class RemoteError:
     reason: str
     message: str
     metadata: Mapping[str, str]
+    violations: tuple[tuple[str, str], ...] = ()
 
 
 def details_of(error: grpc.aio.AioRpcError) -> Sequence[any_pb2.Any]:
@@ -167,11 +169,12 @@ def details_of(error: grpc.aio.AioRpcError) -> Sequence[any_pb2.Any]:
 
 def parse_error(error: grpc.aio.AioRpcError) -> RemoteError:
     """Return the error of a failed call, with the content of its `ErrorInfo` if it has one."""
-    info = error_details_pb2.ErrorInfo()
+    info, invalid = error_details_pb2.ErrorInfo(), error_details_pb2.BadRequest()
     for detail in details_of(error):
-        if detail.Unpack(info):
-            break
-    return RemoteError(error.code(), info.reason, error.details() or "", dict(info.metadata))
+        if not detail.Unpack(invalid):
+            detail.Unpack(info)
+    violations = tuple((violation.field, violation.description) for violation in invalid.field_violations)
+    return RemoteError(error.code(), info.reason, error.details() or "", dict(info.metadata), violations)
 
 
 _TRANSPORT_ADDRESS: Final = re.compile(r"ipv[46]:%?\S+?: ")

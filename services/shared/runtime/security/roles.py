@@ -79,6 +79,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _O: "Drain Undrain Roll CancelRoll RetireServer SetDrill Verify",
         _A: "AddServer",
     },
+    "primacy.recovery.v1.FleetService": {_V: "ExportFleet", _A: "ApplyFleet"},
     "primacy.recovery.v1.HealthService": {
         _V: "GetHealth WatchHealth Advise",
         _O: "ForgetRouter",
@@ -122,7 +123,7 @@ _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
     "primacy.consensus.v1.StateService": {
         _N: "PublishPrimary PinServerKey SetDurabilityState AddAuditRecords CreateJoinToken GetJoinToken "
-        "RedeemJoinToken RecordCertificate WatchTrust SetKnownRouter SetKnownAgent"
+        "RedeemJoinToken RecordCertificate WatchTrust SetKnownRouter SetKnownAgent WriteDeclarations"
     },
     "primacy.consensus.v1.JournalService": {
         _V: "GetRecord ListRecords WatchRecords WatchClusters",

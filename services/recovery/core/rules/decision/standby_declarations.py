@@ -5,7 +5,7 @@ As in `declarations.py`, a function raises `DeclarationRefused` with the reason 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 
 from services.recovery.core.model import advised
@@ -103,6 +103,37 @@ def declare_standby(
             f"{name} has the policy of {alias}, and the directory answers for it with the primary of {alias}"
         )
     return Declaration(tuple(effects), update)
+
+
+def declare_attached_standbys(
+    record: ClusterRecord, alias: str, snapshot: TopologySnapshot, standbys: Mapping[str, Sequence[InstanceKey]]
+) -> RecordUpdate:
+    """Return the record change for standbys, by name, that already replicate from the cluster. No server changes.
+
+    A first standby may have the primary, as after a switchover. The others then follow it under the name `alias`.
+    """
+    servers, notes = snapshot.members(record.cluster_id), dict[str, MemberRecord]()
+    groups = {name: set(map(snapshot.known_as, endpoints)) for name, endpoints in standbys.items()}
+    active = next((name for name, keys in groups.items() if snapshot.known_as(record.endpoint) in keys), alias)
+    if active != alias and not record.subclusters:
+        groups[alias] = {server.key for server in servers}.difference(*groups.values())
+        del groups[active]
+    for name, keys in sorted(groups.items()):
+        top = next(iter(find_roots(record, [server for server in servers if server.key in keys])), None)
+        joining = list_branch(top, servers) if top else []
+        if top is None or not keys <= {server.key for server in joining} or not is_attached(top, servers):
+            raise DeclarationRefused(
+                f"the servers of {name} are not one replica of the cluster with its own replicas",
+                by_hand("`primacy cluster standby set` attaches other servers"),
+            )
+        if top.read_only is not True:
+            raise DeclarationRefused(f"{top.key} is not read-only")
+        others = [server for server in servers if server not in joining]
+        declaration = declare_standby(record, record.active_subcluster or active, others, joining, name, None)
+        notes |= {note.server_uuid: note for note in declaration.update.notes}
+        members = {member.server_uuid: member for member in record.members} | notes
+        record = replace(record, members=tuple(members.values()))
+    return RecordUpdate(tuple(notes.values()))
 
 
 def is_attached(top: Instance, servers: Sequence[Instance]) -> bool:

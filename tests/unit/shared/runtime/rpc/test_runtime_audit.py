@@ -23,6 +23,7 @@ from primacy.discovery.v1 import discovery_pb2  # noqa: F401  Its methods are lo
 from primacy.recovery.v1 import (  # noqa: F401  The same.
     cluster_pb2,
     export_pb2,
+    fleet_pb2,
     notification_pb2,
     planned_work_pb2,
     recovery_pb2,
@@ -34,7 +35,7 @@ from lab.nodes.certificates import Authority
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.errors import ClusterUnknown, InvalidField, NoLeader
 from services.shared.runtime.rpc import audit_trail
-from services.shared.runtime.rpc.audit import MAX_TEXT, RECORDED, message_text, recovery_id_of
+from services.shared.runtime.rpc.audit import MAX_TEXT, RECORDED, add_difference, message_text, recovery_id_of
 from services.shared.runtime.rpc.audit_trail import MAX_RECORDS, PERIOD_S, AuditOutput, AuditTrail, Refusals
 from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.security.callers import FORWARDED_CALLER, Caller
@@ -248,3 +249,17 @@ def test_file_that_cannot_be_written_is_logged(tmp_path: Path, caplog: pytest.Lo
     output.write({"caller": "cert:ann"})
     output.close()
     assert "audit.not_written" in caplog.messages
+
+
+def test_a_large_fleet_file_is_recorded_with_its_reason_and_a_part_of_its_difference() -> None:
+    request = fleet_pb2.ApplyFleetRequest(document="# comment\n" * 10_000, owner="ann", reason="PR 412")
+    response = fleet_pb2.ApplyFleetResponse()
+    for number in range(1_000):
+        response.impact.value_changes.add(scope=f"clusters.ä{number}", name="domain", before="not set", after="x")
+    record = pb.AuditRecord(method="/primacy.recovery.v1.FleetService/ApplyFleet")
+    add_difference(record, request.SerializeToString(), response.SerializeToString())
+    assert json.loads(record.arguments)["reason"] == "PR 412"
+    assert "comment" not in record.arguments
+    assert record.changes[0] == "clusters.ä0 domain: not set -> x"
+    assert record.changes[-1] == f"… {1_001 - len(record.changes)} more"
+    assert record.ByteSize() < 6_000

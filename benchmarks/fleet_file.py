@@ -1,0 +1,84 @@
+"""The fleet file of a large fleet: `make bench NAME=fleet_file [INSTANCES=3000] [RUNS=10]`.
+
+One node watches scripted clusters of three servers (see `fleet`), and two real ones. The file gives each scripted
+cluster a name and a policy, and each of its servers a site; one has a promotion rule. Each run changes all of that.
+It measures the calls for the plan, for applying the file, for the plan without a difference, and for the export:
+
+- the elapsed time;
+- the processor time of recovery and consensus meanwhile, which includes their usual work.
+
+Then it kills one real primary while nothing else happens, and the other one while files are applied without a pause.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import time
+from collections import defaultdict
+from collections.abc import Awaitable
+from typing import Final
+
+from primacy.recovery.v1 import fleet_pb2, fleet_pb2_grpc
+
+from benchmarks.fleet import Scene, cpu_s, measure_kill, measure_start, running_scene
+from benchmarks.report import report
+from benchmarks.wire_fleet import PORT
+from services.shared.registry.fleet_file import write_fleet_file
+from services.shared.runtime.config.nodes import Service
+
+BENCH: Final = "fleet_file"
+_CLUSTER_SIZE: Final = 3
+_CALL_S: Final = 120.0
+
+
+def document_of(scene: Scene, run: int) -> str:
+    """Return a file in which every value differs from that of the run before."""
+    clusters, servers = {}, dict[str, dict[str, str]]()
+    for number, addresses in enumerate(scene.clusters):
+        seeds = [f"{address}:{PORT}" for address in addresses]
+        clusters[f"shard-{number}-{run}"] = {"seeds": seeds, "policy": {"block_period": f"{run + 1}h"}}
+        servers |= {seed: {"site": f"dc{position}-{run}"} for position, seed in enumerate(seeds)}
+        servers[seeds[-1]]["rule"] = "must-not" if run % 2 else "prefer-not"
+    return write_fleet_file({"clusters": clusters, "servers": servers})
+
+
+async def measure_calls(scene: Scene, stub: fleet_pb2_grpc.FleetServiceAsyncStub, runs: int) -> None:
+    """Measure the four calls."""
+    pids = [scene.node.processes[service].pid for service in (Service.RECOVERY, Service.CONSENSUS)]
+    figures = defaultdict[str, list[float]](list)
+
+    async def measure(name: str, call: Awaitable[object]) -> None:
+        began, used = time.monotonic(), sum(map(cpu_s, pids))
+        await call
+        figures[f"{name}_s"].append(time.monotonic() - began)
+        figures[f"{name}_cpu_s"].append(sum(map(cpu_s, pids)) - used)
+
+    for run in range(runs):
+        document = document_of(scene, run)
+        for name, validate_only in (("plan", True), ("apply", False), ("plan_without_difference", True)):
+            request = fleet_pb2.ApplyFleetRequest(document=document, reason="benchmark", validate_only=validate_only)
+            await measure(name, stub.ApplyFleet(request, timeout=_CALL_S))
+        await measure("export", stub.ExportFleet(fleet_pb2.ExportFleetRequest(), timeout=_CALL_S))
+    for metric, values in figures.items():
+        report(BENCH, "node", metric, values, **scene.facts)
+
+
+async def main() -> None:
+    """Run the benchmark as the environment asks."""
+    instances, runs = int(os.environ.get("INSTANCES") or "3000"), int(os.environ.get("RUNS") or "10")
+    async with running_scene(instances, _CLUSTER_SIZE) as scene:
+        await measure_start(scene, within_s=max(60.0, instances / 20), with_kill=False)
+        stub = fleet_pb2_grpc.FleetServiceStub(scene.node.channel(Service.RECOVERY))
+        await measure_calls(scene, stub, runs)
+        await measure_kill(scene, scene.early, "kill_to_successor_s", during="nothing")
+        documents = [document_of(scene, run) for run in range(2)]
+        kill = asyncio.create_task(measure_kill(scene, scene.real, "kill_to_successor_s", during="apply"))
+        for document in itertools.takewhile(lambda _: not kill.done(), itertools.cycle(documents)):
+            await stub.ApplyFleet(fleet_pb2.ApplyFleetRequest(document=document, reason="benchmark"), timeout=_CALL_S)
+        await kill
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

@@ -1,0 +1,33 @@
+"""The gRPC servicer of the fleet file."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from primacy.recovery.v1 import fleet_pb2 as pb
+from primacy.recovery.v1 import fleet_pb2_grpc
+
+from services.recovery.jobs.fleet.apply import FleetRequests, Terms
+from services.shared.runtime.rpc.requests import fields_from_request, words_from_request
+from services.shared.runtime.security.callers import current_caller
+
+FLEET_SERVICE_NAME: Final = "primacy.recovery.v1.FleetService"
+_MAX_NAME: Final = 255
+
+
+class FleetServicer(fleet_pb2_grpc.FleetServiceServicer):
+    """`primacy.recovery.v1.FleetService`."""
+
+    def __init__(self, fleet: FleetRequests) -> None:
+        self._fleet = fleet
+
+    async def ExportFleet(self, request: pb.ExportFleetRequest, context: Any) -> pb.ExportFleetResponse:
+        document, etag = await self._fleet.export()
+        return pb.ExportFleetResponse(document=document, etag=etag)
+
+    async def ApplyFleet(self, request: pb.ApplyFleetRequest, context: Any) -> pb.ApplyFleetResponse:
+        given = fields_from_request(request, *(() if request.validate_only else ("reason",)))
+        given["owner"] = words_from_request(given["owner"].strip() or current_caller().name, "owner", _MAX_NAME)
+        given["document"] = request.document.removeprefix("\ufeff")
+        impact, etag = await self._fleet.apply(Terms(**given))
+        return pb.ApplyFleetResponse(impact=impact, etag=etag)

@@ -1,0 +1,249 @@
+"""Applies a fleet file as a whole or not at all.
+
+All changes are one entry of the log, which consensus refuses if a declaration has changed since the comparison. Only
+the discovery of new clusters precedes that entry, because their IDs follow from their servers. Until it is committed,
+those clusters are only observed: the file may forbid what the defaults would do. After a refusal they are forgotten.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from primacy.advice.v1.impact_pb2 import Impact
+from primacy.consensus.v1 import state_pb2
+
+from services.recovery.clients.consensus_client import ConsensusClient
+from services.recovery.clients.discovery import DiscoveryClient
+from services.recovery.controller.declarations.forgetting import Forgetting, ReleaseTerms
+from services.recovery.controller.declarations.records import AGAIN_S, Records
+from services.recovery.core.model.errors import DeclarationRefused
+from services.recovery.core.model.plan import PlanRefusal
+from services.recovery.jobs.fleet.declared import DeclaredFleet, digest
+from services.recovery.jobs.fleet.difference import Difference
+from services.recovery.jobs.fleet.impact import describe_difference, list_new_durabilities
+from services.shared.registry.fleet_file import FleetFile, KeyPath, locate_mistakes, parse_fleet_file
+from services.shared.registry.items import FLEET
+from services.shared.registry.policy import Policy
+from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.errors import DependencyUnavailable, DomainError, FleetChanged, RecordChanged
+from services.shared.runtime.system import in_thread
+from services.shared.topology.key import InstanceKey
+
+log = logging.getLogger(__name__)
+
+_DISCOVERIES_AT_ONCE: Final = 16
+_ARRIVAL_S: Final = 15.0
+"""Longest wait until this node has a change that another service has made."""
+_MAX_READ_CLUSTERS: Final = 20
+"""Clusters whose servers are read to check a new durability."""
+
+
+@dataclass(frozen=True, slots=True)
+class Terms:
+    """The fields of `ApplyFleetRequest`."""
+
+    document: str
+    owner: str
+    reason: str
+    etag: str
+    prune: bool
+    force: bool
+    validate_only: bool
+
+
+class FleetRequests:
+    """Exports and applies the fleet file, on the leader; errors as in `Records`."""
+
+    def __init__(
+        self, records: Records, consensus: ConsensusClient, discovery: DiscoveryClient, forgetting: Forgetting
+    ) -> None:
+        self._records, self._consensus, self._discovery, self._forgetting = records, consensus, discovery, forgetting
+        self._state = records.app.node.state
+        self._turn = asyncio.Lock()
+
+    async def export(self) -> tuple[str, str]:
+        """Return the document, with all changes that were committed before the call, and its etag."""
+        fleet = await self._records.repeating(self._read_fleet)
+        return await in_thread(lambda: (fleet.export(), fleet.etag))
+
+    async def apply(self, terms: Terms) -> tuple[Impact, str]:
+        """Return the plan and its etag, and carry it out unless `terms.validate_only` is set.
+
+        Raises:
+            InvalidField: The document has mistakes.
+            FleetChanged: `terms.etag` is that of another state or of another plan.
+        """
+        self._records.token()
+        file = await in_thread(parse_fleet_file, terms.document)
+        try:
+            # A caller that leaves must not leave new clusters without their policies.
+            return await asyncio.shield(self._apply(file, terms))
+        except RecordChanged:
+            raise FleetChanged from None
+
+    async def _apply(self, file: FleetFile, terms: Terms) -> tuple[Impact, str]:
+        async with self._turn:
+            planned, impact = await self._records.repeating(partial(self._attempt, file, terms))
+            if planned.undiscovered and not terms.validate_only:
+                impact = await self._apply_with_new_clusters(file, terms, planned)
+            return impact, _etag_of(planned)
+
+    async def _apply_with_new_clusters(self, file: FleetFile, terms: Terms, planned: Difference) -> Impact:
+        found: dict[InstanceKey, str] = {}
+        self._state.observe_clusters_but(frozenset(planned.fleet.names))
+        try:
+            await self._discover(terms, planned.undiscovered, found)
+            if (await self._compare(file, terms)).awaits_records:
+                await _until(lambda: all(self._cluster_at(seed) in self._state.primaries for seed in found))
+            return (await self._records.repeating(partial(self._attempt, file, terms, planned)))[1]
+        except Exception:
+            await self._forget({*found.values(), *map(self._cluster_at, found)} - {"", *planned.fleet.names}, terms)
+            raise
+        finally:
+            self._state.observe_clusters_but(None)
+
+    async def _attempt(
+        self, file: FleetFile, terms: Terms, planned: Difference | None = None
+    ) -> tuple[Difference, Impact]:
+        """Check the file, and commit it if all of its clusters are known; `planned` is from before their discovery."""
+        difference = await self._compare(file, terms)
+        if difference.changes and terms.etag and not _is_confirmed(difference, terms.etag, planned):
+            raise FleetChanged
+        if planned is not None and difference.undiscovered:
+            raise DependencyUnavailable("discovery", f"it has not listed {', '.join(difference.undiscovered)} in time")
+        await _refuse_mistakes(terms, difference.mistakes)
+        if not terms.force:
+            await self._check_durabilities(difference)
+        is_final = not (terms.validate_only or difference.undiscovered or difference.mistakes)
+        await self._write(difference, terms, validate_only=not is_final)
+        await _refuse_mistakes(terms, difference.mistakes)
+        return difference, await in_thread(describe_difference, difference, (planned or difference).undiscovered)
+
+    async def _read_fleet(self) -> DeclaredFleet:
+        """Return the state of this node, or raise `RecordChanged` if it lacks a committed item."""
+        if not self._state.ready:
+            raise DependencyUnavailable("recovery", "this node has not read the clusters yet")
+        fleet = DeclaredFleet(self._state.registry, self._state.snapshot, dict(self._state.primaries))
+        await self._consensus.write_declarations(self._request(fleet), ())
+        return fleet
+
+    async def _compare(self, file: FleetFile, terms: Terms) -> Difference:
+        fleet = await self._records.repeating(self._read_fleet)
+        return await in_thread(partial(Difference, fleet, file, terms.owner, prune=terms.prune, force=terms.force))
+
+    def _request(self, fleet: DeclaredFleet) -> state_pb2.WriteDeclarationsRequest:
+        version = fleet.registry.declared_version
+        return state_pb2.WriteDeclarationsRequest(fencing_token=self._records.token(), expected_version=version)
+
+    async def _write(self, difference: Difference, terms: Terms, *, validate_only: bool) -> None:
+        """Let consensus check and commit the writes, and wait until they apply here; add its refusals as mistakes."""
+        fleet, request = difference.fleet, self._request(difference.fleet)
+        request.owner, request.reason, request.validate_only = terms.owner, terms.reason, validate_only
+        request.items.extend(write for write, _ in difference.items)
+        updates = [(fleet.records[cluster_id], update) for cluster_id, update in difference.updates.items()]
+        for record, update in updates:
+            if update.notes and not validate_only:
+                self._records.idle(record)
+        if refusals := await self._consensus.write_declarations(request, updates):
+            for refusal in refusals:
+                write, path = difference.items[refusal.item]
+                key = write.item.setting.name or ("" if refusal.field in ("alias", "policy") else refusal.field)
+                problem = f"its name {refusal.problem}" if refusal.field == "alias" else refusal.problem
+                difference.mistakes.append(((*path, key) if key else path, problem))
+        elif not validate_only:
+            state = self._state
+            await _until(
+                lambda: (
+                    (not request.items or state.registry.declared_version != request.expected_version)
+                    and all(state.primaries.get(record.cluster_id) is not record for record, _ in updates)
+                )
+            )
+
+    async def _check_durabilities(self, difference: Difference) -> None:
+        """Refuse a durability that a cluster cannot have, as `primacy policy set` does."""
+
+        async def check(cluster_id: str, policy: Policy) -> None:
+            fleet, requests = difference.fleet, self._records.app.requests
+            key, primary = difference.cluster_keys.get(cluster_id, fleet.keys[cluster_id]), fleet.records[cluster_id]
+            with suppress(DomainError):  # Its primary is not monitored.
+                plan = await requests.plan_durability(primary.endpoint, policy.durability, policy.degrade_after)
+                is_own, is_unmet = policy.scope_of("durability") != FLEET, plan.refusal is PlanRefusal.NOT_SUPPORTED
+                if plan.refusal is PlanRefusal.PRIVILEGES_MISSING or (is_unmet and is_own):
+                    path = (*(("clusters", key) if is_own else ()), "policy", "durability")
+                    difference.mistakes.append((path, f"is refused without --force: in {key}, {plan.refusal_reason}"))
+                elif is_unmet:  # Some cluster of a large fleet is always down.
+                    difference.warnings.append(f"{key} cannot meet its durability now: {plan.refusal_reason}")
+
+        policies = await in_thread(list_new_durabilities, difference)
+        await asyncio.gather(*(check(*entry) for entry in policies[:_MAX_READ_CLUSTERS]))
+        if unread := policies[_MAX_READ_CLUSTERS:]:
+            difference.warnings.append(
+                f"The new durability was not checked in {len(unread)} more clusters; `primacy status` shows the result"
+            )
+
+    async def _discover(
+        self, terms: Terms, clusters: Mapping[str, Sequence[InstanceKey]], found: dict[InstanceKey, str]
+    ) -> None:
+        """Discover the seeds of clusters, and put the cluster ID of each one that responds into `found`."""
+        turns, mistakes = asyncio.Semaphore(_DISCOVERIES_AT_ONCE), list[tuple[KeyPath, str]]()
+
+        async def discover(key: str, seeds: Sequence[InstanceKey]) -> None:
+            problems = []
+            async with turns:
+                for seed in seeds if not mistakes else ():
+                    try:
+                        found[seed] = await self._discovery.find_cluster(seed)
+                    except DeclarationRefused as refusal:
+                        problems.append(str(refusal))
+            if len(problems) == len(seeds):
+                mistakes.append((("clusters", key, "seeds"), f"none can be read: {problems[0]}"))
+
+        await asyncio.gather(*(discover(key, seeds) for key, seeds in clusters.items()))
+        # The first ID of a cluster may be provisional, until its topmost server has been read.
+        await _until(lambda: all(self._cluster_at(seed) == cluster_id for seed, cluster_id in found.items()))
+        await _refuse_mistakes(terms, mistakes)
+
+    def _cluster_at(self, endpoint: InstanceKey) -> str:
+        server = self._state.snapshot.at(endpoint)
+        return "" if server is None else server.cluster_id
+
+    async def _forget(self, cluster_ids: Iterable[str], terms: Terms) -> None:
+        async def forget(cluster_id: str) -> None:
+            try:
+                await self._forgetting.forget_cluster(cluster_id, ReleaseTerms(terms.owner), dry_run=False)
+            except DomainError as error:
+                log.warning("recovery.cluster_not_forgotten", extra={"cluster": cluster_id, "problem": str(error)})
+
+        await asyncio.gather(*map(forget, sorted(cluster_ids)))
+
+
+def _list_changes(difference: Difference) -> list[tuple[str, ...]]:
+    return [(change.scope, change.name, change.before, change.after) for change in difference.changes]
+
+
+def _etag_of(difference: Difference) -> str:
+    return f"{difference.fleet.etag}-{digest(_list_changes(difference))}"
+
+
+def _is_confirmed(difference: Difference, etag: str, planned: Difference | None) -> bool:
+    """Return whether the etag of an export or a plan covers a difference. Discovery may make changes unnecessary."""
+    if planned is None or etag == difference.fleet.etag:
+        return etag in (difference.fleet.etag, _etag_of(difference))
+    return difference.fleet.etag == planned.fleet.etag and {*_list_changes(difference)} <= {*_list_changes(planned)}
+
+
+async def _refuse_mistakes(terms: Terms, mistakes: Sequence[tuple[KeyPath, str]]) -> None:
+    if mistakes:
+        raise await in_thread(locate_mistakes, terms.document, mistakes)
+
+
+async def _until(condition: Callable[[], bool]) -> None:
+    deadline_s = monotonic_s() + _ARRIVAL_S
+    while not condition() and monotonic_s() < deadline_s:  # noqa: ASYNC110 - the state has no signal
+        await asyncio.sleep(AGAIN_S)

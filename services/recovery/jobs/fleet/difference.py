@@ -1,0 +1,279 @@
+"""Compares a fleet file with the fleet, and lists the writes that make them equal. It changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any
+from uuid import NAMESPACE_URL, uuid5
+
+from primacy.advice.v1.impact_pb2 import ValueChange
+from primacy.consensus.v1 import registry_pb2 as pb
+from primacy.consensus.v1.state_pb2 import DeclaredItem
+
+from services.recovery.core.model.errors import DeclarationRefused
+from services.recovery.core.model.planned_work import Drill
+from services.recovery.core.model.servers.record import ClusterRecord, RecordUpdate
+from services.recovery.core.rules.decision.standby_declarations import declare_attached_standbys
+from services.recovery.jobs.fleet.declared import DeclaredFleet, drill_of, values_in
+from services.shared.registry.fleet_file import ClusterTable, FleetFile, KeyPath, ServerTable, file_value, path_text
+from services.shared.registry.items import FLEET, Scope, expires, why_site_is_misspelt
+from services.shared.registry.policy import LossRule, stored_policy
+from services.shared.runtime.clock import from_wall, wall_now
+from services.shared.topology.convert import rule_to_proto
+from services.shared.topology.instance import endpoint_in, why_invalid_alias
+from services.shared.topology.key import InstanceKey
+
+Values = Mapping[str, Any]
+
+
+class Difference:
+    """The difference between a file and the fleet.
+
+    Attributes:
+        items: The writes to the registry, each with the path of its table in the file.
+        updates: The changes of standbys and drills, by cluster ID.
+        cluster_keys: The key in the file of each cluster that it has, by ID. One that is not discovered has a stand-in.
+        undiscovered: The seeds of each such cluster, by its key.
+        awaits_records: A mistake would end if the primary of a cluster were published.
+        kept: Number of values that only `prune` would remove.
+    """
+
+    def __init__(self, fleet: DeclaredFleet, file: FleetFile, owner: str, *, prune: bool, force: bool) -> None:
+        self.fleet, self._owner, self._prune, self._force = fleet, owner, prune, force
+        self.items: list[tuple[DeclaredItem, KeyPath]] = []
+        self.updates: dict[str, RecordUpdate] = {}
+        self.changes: list[ValueChange] = []
+        self.warnings: list[str] = []
+        self.mistakes: list[tuple[KeyPath, str]] = []
+        self.cluster_keys: dict[str, str] = {}
+        self.undiscovered: dict[str, tuple[InstanceKey, ...]] = {}
+        self._stand_ins: dict[InstanceKey, str] = {}
+        self.awaits_records, self.kept = False, 0
+        self._compare_settings(file.settings)
+        self._compare_policy(("policy",), FLEET, file.policy.given())
+        self._compare_clusters(file.clusters)
+        self._compare_servers(file)
+        if not force:
+            self._check_sites()
+        if self.changes and not file.model_fields_set and not force:  # As after `export > FILE` has failed.
+            self.mistakes.append((("document",), "is empty, so everything would be removed; --force does that"))
+
+    def _compare(self, path: KeyPath, before: Values, declared: Values, *, is_temporary: bool = False) -> Values | None:
+        """Note the changes in the table at `path`, and return its resulting values; None = it stays as it is."""
+        undeclared = before.keys() - declared.keys()
+        if is_temporary and not declared:
+            return None
+        if is_temporary and undeclared and not self._prune:
+            names = ", ".join(sorted(undeclared))
+            self.mistakes.append((path, f"would replace a temporary policy that also sets {names}; --prune does that"))
+        self.kept += 0 if self._prune else len(undeclared)
+        merged = declared if self._prune else {**before, **declared}
+        after = {name: value for name, value in merged.items() if value not in (None, (), "")}
+        changed = [name for name in sorted({*before, *after}) if is_temporary or before.get(name) != after.get(name)]
+        for name in changed:
+            former = _text(name, before.get(name)) + (" (temporary)" if is_temporary and name in before else "")
+            change = ValueChange(scope=path_text(path), name=name, before=former, after=_text(name, after.get(name)))
+            self.changes.append(change)
+        return after if changed else None
+
+    def _compare_item(
+        self, path: KeyPath, stored: Any, declared: Values, build: Callable[[Values], pb.RegistryItem]
+    ) -> Values | None:
+        """Note the write of one item, which `build` makes from its values, or its deletion."""
+        before = values_in(stored)
+        after = self._compare(path, before, declared, is_temporary=expires(stored))
+        if after is not None:
+            self.items.append((DeclaredItem(item=build(after or before), remove=not after), path))
+        return after
+
+    def _compare_settings(self, settings: Mapping[str, str]) -> None:
+        stored = self.fleet.registry.settings
+        for name in sorted({*stored, *settings}):
+            self._compare_item(
+                ("settings",), stored.get(name), {name: settings[name]} if name in settings else {}, _setting
+            )
+
+    def _compare_policy(self, path: KeyPath, scope: Scope, declared: Values) -> None:
+        def build(values: Values) -> pb.RegistryItem:
+            policy = stored_policy(**values)
+            if scope.instance is not None:
+                policy.instance = str(scope.instance)
+            elif scope.cluster_id:
+                policy.cluster_id = scope.cluster_id
+            else:
+                policy.fleet = True
+            return pb.RegistryItem(policy=policy)
+
+        if declared.get("loss_rule", LossRule.BOUNDED) is not LossRule.BOUNDED:  # The limit is a part of that rule.
+            declared = {"max_lost_transactions": None, **declared}
+        self._compare_item(path, self.fleet.registry.policies.get(scope), declared, build)
+
+    def _compare_clusters(self, tables: Mapping[str, ClusterTable]) -> None:
+        fleet, ids = self.fleet, {key: cluster_id for cluster_id, key in self.fleet.keys.items()}
+        for key, table in sorted(tables.items()):
+            cluster_id = self._find_cluster(key, table, ids.get(key, ""))
+            if cluster_id and (other := self.cluster_keys.setdefault(cluster_id, key)) != key:
+                self.mistakes.append((("clusters", key), f"is the same cluster as {other}"))
+        absent = {cluster_id: key for key, cluster_id in sorted(ids.items()) if cluster_id not in self.cluster_keys}
+        if absent:
+            self.warnings.append(f"Not in the file, and still monitored: {', '.join(absent.values())}")
+        for cluster_id, key in (self.cluster_keys | absent).items():
+            table, path = tables[key] if cluster_id in self.cluster_keys else ClusterTable(), ("clusters", key)
+            self._compare_name(path, cluster_id, table)
+            self._compare_policy((*path, "policy"), Scope(cluster_id), table.policy.given())
+            self._compare_record(path, cluster_id, table)
+        parts = {name: cluster_id for cluster_id, record in fleet.records.items() for name in record.subclusters}
+        parts |= {name: cluster_id for cluster_id, key in self.cluster_keys.items() for name in tables[key].standbys}
+        self._free_names(parts)
+
+    def _find_cluster(self, key: str, table: ClusterTable, named_id: str) -> str:
+        """Return the ID of the cluster that a table describes; empty after a mistake. Seeds count before the name."""
+        path = ("clusters", key, "seeds")
+        listed = (endpoint_in(key), *table.seeds, *(seed for seeds in table.standbys.values() for seed in seeds))
+        seeds = {seed: self.fleet.cluster_at(seed) for seed in listed if seed is not None}
+        found = set(seeds.values()) - {""}
+        if named_id in found or (named_id and not found) or len(found) == 1:
+            cluster_id = named_id if named_id in found or not found else found.pop()
+            if others := [str(seed) for seed, seed_id in seeds.items() if seed_id != cluster_id]:
+                self.warnings.append(f"Not monitored as servers of {key}: {', '.join(others)}")
+            return cluster_id
+        if found:
+            first_seeds = (next(str(seed) for seed in seeds if seeds[seed] == seed_id) for seed_id in found)
+            self.mistakes.append((path, f"are servers of different clusters: {' and '.join(sorted(first_seeds))}"))
+        elif not seeds:
+            self.mistakes.append((path, "are required, because no monitored cluster has this name"))
+        else:
+            self.undiscovered[key] = tuple(seeds)
+            stand_in = next((self._stand_ins[seed] for seed in seeds if seed in self._stand_ins), "")
+            self._stand_ins |= dict.fromkeys(seeds, stand_in or str(uuid5(NAMESPACE_URL, key)))
+            return self._stand_ins[min(seeds)]
+        return ""
+
+    def _compare_name(self, path: KeyPath, cluster_id: str, table: ClusterTable) -> None:
+        def build(values: Values) -> pb.RegistryItem:
+            name = pb.ClusterName(cluster_id=cluster_id, alias=values.get("name", ""), domain=values.get("domain", ""))
+            return pb.RegistryItem(cluster_name=name)
+
+        stored, declared, present = self.fleet.registry.names.get(cluster_id), table.given("domain"), path[1]
+        is_from_label = stored is None and self.fleet.names.get(cluster_id) == present and not table.domain
+        if cluster_id in self.cluster_keys and endpoint_in(present) is None and not is_from_label:
+            declared["name"] = present
+        after = self._compare_item(path, stored, declared, build)
+        if after is not None and (former := self.fleet.names.get(cluster_id)) and former != after.get("name"):
+            self.warnings.append(f"Applications, routers and roles that use the name {former} lose this cluster")
+
+    def _free_names(self, parts: Mapping[str, str]) -> None:
+        """Check the new names against those that stay; `parts` has the cluster ID of each standby, by name."""
+        written = {write.item.cluster_name.cluster_id for write, _ in self.items}
+        holders = {name.alias: name for key, name in self.fleet.registry.names.items() if key not in written}
+        for write, path in [(write, path) for write, path in self.items if not write.remove]:
+            name, holder = write.item.cluster_name, holders.get(write.item.cluster_name.alias)
+            if parts.get(name.alias, name.cluster_id) != name.cluster_id:
+                self.mistakes.append((path, "is the name of a standby of another cluster"))
+            elif holder is not None and holder.cluster_id in self.fleet.names:
+                server = min(self.fleet.servers_of(holder.cluster_id), default=holder.cluster_id)
+                self.mistakes.append((path, f"is the name of the cluster of {server}; rename that one, or use --prune"))
+            elif holder is not None:  # Its cluster was forgotten.
+                self.items.append((DeclaredItem(item=pb.RegistryItem(cluster_name=holder), remove=True), path))
+
+    def _compare_record(self, path: KeyPath, cluster_id: str, table: ClusterTable) -> None:
+        record, present = self.fleet.records.get(cluster_id), self.fleet.standbys_of(cluster_id)
+        weekly = drill_of(record)
+        drill = self._compare(path, {"drill": weekly} if weekly else {}, table.given("drill"))
+        added = {name: seeds for name, seeds in table.standbys.items() if not record or name not in record.subclusters}
+        self._compare((*path, "standbys"), {}, added)
+        for name in present.keys() & table.standbys.keys():
+            if others := [str(seed) for seed in table.standbys[name] if seed not in present[name]]:
+                self.warnings.append(f"Not members of the standby {name}: {', '.join(others)}")
+        for name in present.keys() - table.standbys.keys():
+            self.kept += not self._prune
+            if self._prune:
+                problem = "is not in the file, but only `primacy cluster standby unset` detaches a standby's servers"
+                self.mistakes.append(((*path, "standbys", name), problem))
+        if (drill is None and not added) or path[1] in self.undiscovered:
+            return
+        if record is None:
+            self.awaits_records = True
+            problem = "needs a published primary: one writable server with a running replica"
+            self.mistakes.append(((*path, "standbys" if added else "drill"), problem))
+            return
+        update = self._add_standbys(path, record, added) if added else RecordUpdate()
+        if drill is not None:
+            next_time = from_wall(drill["drill"].next_after(wall_now())) if drill else None
+            scheduled = Drill(self._owner, next_time, weekly=True) if drill else None
+            update = replace(update, planned_work=replace(record.planned_work, drill=scheduled))
+        self.updates[cluster_id] = update
+
+    def _add_standbys(
+        self, path: KeyPath, record: ClusterRecord, standbys: Mapping[str, tuple[InstanceKey, ...]]
+    ) -> RecordUpdate:
+        try:
+            for name in standbys:
+                is_taken = not name.strip() or name in (path[1], *self.fleet.names.values())
+                if problem := "is empty, or that of a cluster" if is_taken else why_invalid_alias(name):
+                    raise DeclarationRefused(f"the name {name!r} {problem}")
+            return declare_attached_standbys(record, path[1], self.fleet.snapshot, standbys)
+        except DeclarationRefused as refusal:
+            self.mistakes.append(((*path, "standbys"), str(refusal)))
+            return RecordUpdate()
+
+    def _compare_servers(self, file: FleetFile) -> None:
+        keys: dict[InstanceKey, str] = {}
+        for key in file.servers:
+            try:
+                if (other := keys.setdefault(InstanceKey.parse(key), key)) != key:
+                    self.mistakes.append((("servers", key), f"is the same server as {other}"))
+            except ValueError as error:
+                self.mistakes.append((("servers", key), str(error)))
+        seeds = {seed for table in file.clusters.values() for seed in table.seeds}
+        for server in sorted({*keys, *self.fleet.servers}):
+            table, count = file.servers[keys[server]] if server in keys else ServerTable(), len(self.items)
+            path = ("servers", keys.get(server, str(server)))
+            self._compare_server(path, server, table)
+            is_written = any(not write.remove for write, _ in self.items[count:])
+            if not is_written or server in self.fleet.snapshot.instances or table.force or self._force:
+                continue
+            if known := self.fleet.snapshot.at(server):
+                self.mistakes.append((path, f"is monitored as {known.key}: use that name"))
+            elif server not in seeds and not self.undiscovered:  # Discovery may still find it.
+                self.mistakes.append((path, "is not monitored: correct its name, or add `force = true`"))
+
+    def _compare_server(self, path: KeyPath, server: InstanceKey, table: ServerTable) -> None:
+        def site(values: Values) -> pb.RegistryItem:
+            return pb.RegistryItem(instance_site=pb.InstanceSite(instance=str(server), site=values["site"]))
+
+        def rule(values: Values) -> pb.RegistryItem:
+            item = pb.InstancePromotionRule(instance=str(server), rule=rule_to_proto(values["rule"]))
+            return pb.RegistryItem(promotion_rule=item)
+
+        self._compare_item(path, self.fleet.registry.sites.get(server), table.given("site"), site)
+        self._compare_item(path, self.fleet.registry.rules.get(server), table.given("rule"), rule)
+        self._compare_policy(path, Scope(instance=server), table.given("mode"))
+
+    def _check_sites(self) -> None:
+        writes = [(write, path) for write, path in self.items if write.item.HasField("instance_site")]
+        sites = {site.instance: site.site for site in self.fleet.registry.sites.values()}
+        for write, _ in writes:
+            sites[write.item.instance_site.instance] = "" if write.remove else write.item.instance_site.site
+        names = set(sites.values())
+        problems = {name: why_site_is_misspelt(name, names) for name in names}
+        for write, path in writes:
+            if problem := problems[sites[write.item.instance_site.instance]]:
+                self.mistakes.append(((*path, "site"), problem))
+
+
+def _setting(values: Values) -> pb.RegistryItem:
+    [(name, value)] = values.items()
+    return pb.RegistryItem(setting=pb.Setting(name=name, value=value))
+
+
+def _text(name: str, value: object) -> str:
+    match shown := file_value(name, value):
+        case None:
+            return "not set"
+        case bool():
+            return str(shown).lower()
+        case list():
+            return ", ".join(shown)
+    return str(shown)
