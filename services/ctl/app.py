@@ -238,11 +238,12 @@ def overview() -> str:
         [title, *(f"  {name:<{max(map(len, section)) + 2}}{words}" for name, (words, _) in section.items())]
         for title, section in _SECTIONS.items()
     ]
-    lines = ["Usage: primacy [--version] COMMAND [--help]      High availability for MySQL"]
+    lines = []
     for left, right in zip(blocks[::2], blocks[1::2], strict=True):
         rows = zip_longest(left, right, fillvalue="")
         lines += ["", *(f"{first:<{_LEFT_COLUMN}}{second}".rstrip() for first, second in rows)]
-    return "\n".join(lines) + "\n"
+    usage = "Usage: primacy [--version] COMMAND [--help]      High availability for MySQL"
+    return usage + "\n".join(lines) + "\n"
 
 
 class _Root(_Group):
