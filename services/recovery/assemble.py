@@ -56,7 +56,13 @@ from services.recovery.api.recovery_server import (
     topology_servicer,
 )
 from services.recovery.api.replica_server import REPLICA_SERVICE_NAME, ReplicaServicer
-from services.recovery.api.report_server import REPORT_SERVICE_NAME, ReportServicer, keep_saved, load_recorder
+from services.recovery.api.report_server import (
+    REPORT_SERVICE_NAME,
+    ReportServicer,
+    keep_saved,
+    load_recorder,
+    save_record,
+)
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.discovery import DiscoveryClient
 from services.recovery.clients.feeds import Feeds
@@ -442,8 +448,12 @@ class _Parts:
                 apart(self.hook_checks.run),
                 *([apart(partial(ports.keep_claims, node, self.keys, self._take_note))] if ports.keep_claims else ()),
                 *([apart(self.admission.run)] if self.admission else ()),
-                *([keep_saved(self.health.recorder, ports.observations_file)] if ports.observations_file else ()),
                 report_health(ports.set_health, self.feeds, self.state, self.changed),
+                *(
+                    [apart(partial(keep_saved, self.health.recorder, file))]
+                    if (file := ports.observations_file)
+                    else ()
+                ),
                 self.feeds.run(),
             ):
                 tasks.create_task(part)
@@ -453,6 +463,8 @@ class _Parts:
         self.health.end_watches()
         self.events.end_watches(DependencyUnavailable("recovery", "it is stopping"))
         self.agents.end_streams()
+        if self.ports.observations_file:
+            await save_record(self.health.recorder, self.ports.observations_file)
 
 
 def proxysql_of(

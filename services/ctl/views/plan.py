@@ -449,7 +449,7 @@ def _head_lines(findings: Sequence[analysis_pb2.PreflightAdvice], read: Sequence
 def _servers_span(
     entries: Iterable[analysis_pb2.PreflightAdvice | analysis_pb2.UndecidedCheck], read: Sequence[str]
 ) -> Span:
-    endpoints = dict.fromkeys(entry.instance for entry in entries)
+    endpoints = dict.fromkeys(entry.instance or entry.cluster for entry in entries)
     if len(read) > _MAX_NAMES and endpoints.keys() == set(read):
         return strong(f"all {len(read)} servers")
     return strong(", ".join(map(endpoint_text, endpoints)))

@@ -26,12 +26,13 @@ from services.recovery.health.report import (
     report_cluster,
     with_measured_outages,
 )
-from services.shared.mapping import time_from_proto, time_to_proto
-from services.shared.runtime.clock import from_wall_us, to_wall_us, until_tick_s, wall_clock_ms
+from services.shared.mapping import time_to_proto
+from services.shared.runtime.clock import from_wall_us, to_wall_us, until_tick_s, utc_now, wall_clock_ms
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, InvalidField
 from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.rpc.grpc_client import response_or_none
 from services.shared.runtime.rpc.paging import MAX_PAGE_SIZE, page_of
+from services.shared.runtime.rpc.requests import fields_from_request
 from services.shared.runtime.system import in_thread
 
 log = logging.getLogger(__name__)
@@ -104,12 +105,11 @@ async def _fetch(channel: grpc.aio.Channel | None, period: Span) -> Observations
 
 
 def _parse_period(request: pb.GetReportRequest) -> Span:
-    until_ms = wall_clock_ms()
-    if request.HasField("until_time"):
-        until_ms = min(until_ms, to_wall_us(time_from_proto(request.until_time)) // 1000)
+    given, now = fields_from_request(request), utc_now()
+    until_ms = to_wall_us(min(now, given.get("until_time", now))) // 1000
     since_ms = until_ms - _DEFAULT_PERIOD // timedelta(milliseconds=1)
-    if request.HasField("since_time"):
-        since_ms = to_wall_us(time_from_proto(request.since_time)) // 1000
+    if "since_time" in given:
+        since_ms = to_wall_us(given["since_time"]) // 1000
     if not 0 <= since_ms < until_ms:
         raise InvalidField("since_time", "must be after 1969, in the past, and before the end of the period")
     return Span(since_ms, until_ms)
@@ -136,12 +136,14 @@ def load_recorder(file: Path) -> Recorder:
 
 
 async def keep_saved(recorder: Recorder, file: Path) -> NoReturn:
-    """Save the record at intervals, and when cancelled."""
+    """Save the record at intervals until cancelled."""
     while True:
-        try:
-            await asyncio.sleep(until_tick_s(_SAVE_S))
-        finally:
-            try:
-                await in_thread(replace_file, file, recorder.encode())
-            except OSError as error:
-                log.warning("recovery.observations_not_saved", extra={"file": str(file), "problem": str(error)})
+        await asyncio.sleep(until_tick_s(_SAVE_S))
+        await save_record(recorder, file)
+
+
+async def save_record(recorder: Recorder, file: Path) -> None:
+    try:
+        await in_thread(replace_file, file, recorder.encode())
+    except OSError as error:
+        log.warning("recovery.observations_not_saved", extra={"file": str(file), "problem": str(error)})

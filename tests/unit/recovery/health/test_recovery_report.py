@@ -105,7 +105,7 @@ def test_leader_overrules_a_follower_which_fills_its_gaps():
 
 def test_step_of_the_clock_counts_no_time_twice():
     node = observe(observe(Recorder(), 0, 30, WORKS), 31, 80, FAILS)
-    assert seconds(report_of(observe(node, 40, 100, WORKS))) == (9, 0, 0, 0)
+    assert seconds(report_of(observe(node, 20, 100, DEGRADED))) == (0, 80, 80, 0)
 
 
 @pytest.mark.parametrize(("last_failing", "expected_s"), [(9, 0.8), (10, 0.8), (29, 20.5)])
