@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import struct
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -16,6 +17,7 @@ import pytest
 from google.protobuf.json_format import ParseDict
 from grpc_health.v1 import health_pb2 as grpc_health
 from grpc_health.v1 import health_pb2_grpc as grpc_health_grpc
+from primacy.consensus.v1.primary_pb2 import WatchPrimaryRequest
 from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1.recovery_pb2 import RECOVERY_KIND_SWITCHOVER
 from primacy.topology.v1.topology_pb2 import Cluster
@@ -259,6 +261,12 @@ async def test_single_server_is_the_primary_and_is_published_once_it_has_a_name(
             assert (single.endpoint, single.port, single.epoch) == (endpoint, fleet.primary.port, 0)
             assert (await call(node, "GetPrimary", cluster=single.cluster_id)).primary == single
             assert await refusal(call(node, "GetPrimary", cluster="shop")) == "CLUSTER_UNKNOWN"
+            request = WatchPrimaryRequest(cluster=endpoint).SerializeToString()
+            connect = {"content-type": "application/connect+proto", "connect-timeout-ms": "5000"}
+            path, envelope = _METHODS["WatchPrimary"].path, struct.pack(">BI", 0, len(request)) + request
+            frames = (await fetch(http_port(node), path, envelope, connect)).body
+            assert frames.count(single.server_uuid.encode()) > 1
+            assert b"deadline_exceeded" in frames
             stream = call(node, "WatchPrimary", cluster=endpoint)
             assert [(await stream.read()).changed for _ in range(2)] == [True, False]
 

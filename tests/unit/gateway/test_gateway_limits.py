@@ -6,17 +6,20 @@ import asyncio
 import gzip
 import json
 import time
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from lab.errors import MissingPrerequisite
 from lab.nodes.certificates import Authority, bearer_token, trust_state
 from services.gateway import http
 from services.gateway.http import MAX_OF_VIEWER, Response, read_body
-from services.gateway.listener import HttpListener
+from services.gateway.listener import MAX_OF_HOST, HttpListener
 from services.gateway.settings import GatewaySettings
 from services.gateway.wrong_tokens import BURST, INTERVAL_S
+from services.shared.runtime.process import raise_file_limit
 from tests.support.http import client_tls, fetch
 from tests.unit.gateway.test_gateway_rpc import DISCOVERY, Discovery, gateway
 
@@ -106,3 +109,19 @@ async def test_wrong_tokens_are_limited_without_locking_known_ones_out(tmp_path:
         assert set(guesses) == {401, 429}
         assert guesses.count(401) <= BURST + (time.monotonic() - started) / INTERVAL_S
         assert await status("first") == 200
+
+
+@pytest.mark.slow
+async def test_connection_beyond_the_limit_of_its_address_is_refused_with_the_number() -> None:
+    if raise_file_limit() < 2 * MAX_OF_HOST + 1_000:
+        raise MissingPrerequisite("both ends of all connections need a higher limit of open files")
+    async with gateway(Discovery()) as (port, _):  # type: ignore[abstract]
+        with ExitStack() as stack:
+            for _ in range(MAX_OF_HOST):
+                reader, writer = await asyncio.open_connection("127.0.0.1", port)
+                stack.callback(writer.close)
+                writer.write(b"GET /health HTTP/1.1\r\nhost: a\r\n\r\n")
+                assert b" 429 " not in await reader.readline()
+            refused = await fetch(port, "/health")
+        assert refused.status == 429
+        assert str(MAX_OF_HOST) in refused.json["message"]

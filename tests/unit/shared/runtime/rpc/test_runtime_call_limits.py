@@ -212,7 +212,7 @@ def test_server_ends_the_connection_of_one_client() -> None:
             each.close()
 
 
-async def test_calls_beyond_the_streams_of_a_connection_wait_and_are_not_refused() -> None:
+async def test_bursts_of_calls_on_one_connection_are_not_refused() -> None:
     server = GrpcServer(ServiceSettings(), "example.primacy", {}, ())
     port = server.listen("127.0.0.1:0")
     await server.start()
