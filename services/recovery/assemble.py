@@ -520,13 +520,16 @@ async def report_health(
             "consensus": feeds.has_quorum,
             "recovery": works,
         }
-        # The verdict is served without a quorum, when it matters most.
-        others = {"": works, HEALTH_SERVICE_NAME: True, LEADER_HEALTH: state.leadership.local}
+        others = {
+            "": works,
+            HEALTH_SERVICE_NAME: True,  # The verdict is served without a quorum, when it matters most.
+            REPLICA_SERVICE_NAME: by_process["analysis"] and state.ready,
+            LEADER_HEALTH: state.leadership.local,
+        }
         if (present := by_process | others) != reported:
             reported = present
-            for name, is_serving in (
-                {name: by_process[process_of(name)] for name in public_services()} | others
-            ).items():
+            by_name = {name: by_process[process_of(name)] for name in public_services()} | others
+            for name, is_serving in by_name.items():
                 await set_health(name, is_serving)
         await changed.wait()
         changed.clear()

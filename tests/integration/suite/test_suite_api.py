@@ -179,7 +179,8 @@ async def test_events_resume_on_any_node_and_health_checks_are_true(tmp_path: Pa
             three.kill()
             assert await refusal(read_to_end(stream)) == "NO_LEADER"
             without_quorum = {name for name in everything if ".discovery." in name or ".analysis." in name}
-            await has_health(one, {*without_quorum, "primacy.recovery.v1.HealthService"})
+            without_quorum |= {"primacy.recovery.v1.HealthService", "primacy.recovery.v1.ReplicaService"}
+            await has_health(one, without_quorum)
 
             await await_line("trying again")
             two.start()

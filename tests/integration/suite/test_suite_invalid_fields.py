@@ -78,6 +78,7 @@ def requests_about(cluster: str, replica: str) -> dict[str, Any]:
     special: dict[str, dict[str, Any]] = {
         "SetPolicy": {"policy": {"cluster_id": cluster, "mode": "MODE_ACT"}},
         "DeletePolicy": {"policy": {"cluster_id": cluster}},
+        "ConfigureServers": {"fixes": {replica: {}}},
         "SetStandby": {"standby": replica, "name": "far"},
         **{name: {"instance": replica} for name in ("AddServer", "StartRebuild", "Drain", "Undrain")},
     }

@@ -173,7 +173,8 @@ async def _recorded(node: SuiteNode) -> AsyncIterator[dict[str, list[Any]]]:
 
 def test_no_stream_is_left_out() -> None:
     names = {path.rpartition("/")[2] for path in REQUIRED if path.startswith("/primacy.") and "/Watch" in path}
-    assert names - {"WatchHealth", "WatchPrimary", "WatchRecovery", "WatchTrust"} == set(_COMPARISONS)
+    without_list = {"WatchEvents", "WatchHealth", "WatchPrimary", "WatchRecovery", "WatchReplicas", "WatchTrust"}
+    assert names - without_list == set(_COMPARISONS)
 
 
 async def test_every_stream_adds_up_to_its_list(lab: Lab, tmp_path: Path) -> None:

@@ -24,7 +24,6 @@ from services.shared.runtime.errors import DomainError, InvalidField, TooManyStr
 from services.shared.runtime.logs import log_with
 from services.shared.runtime.rpc.connections import Connections
 from services.shared.runtime.rpc.interceptors import HandlerInterceptor, at_end, behaviour_name
-from services.shared.runtime.rpc.shared_streams import SHARED_METHODS
 from services.shared.runtime.rpc.trust_source import TrustSource
 from services.shared.runtime.security.callers import Caller, CallerCredentials, bearer_token_of, current_caller
 from services.shared.runtime.security.identification import Identification, address_of, set_identity
@@ -44,6 +43,9 @@ MAX_OPEN: Final = 128
 MAX_STREAMS_OF_CALLER: Final = 2_000
 MAX_STREAMS: Final = 3_000
 """Maximum number of open watches at a port. A caller may also open that many in a second."""
+_SMALL_STREAMS: Final = frozenset(
+    {"Watch", "WatchEvents", "WatchLeader", "WatchPrimary", "WatchRecovery", "WatchReplicas"}
+)
 _FLEET_STREAM: Final = 16
 """A viewer's watch counts as that many unless its messages are small: one about a fleet may take megabytes."""
 _REQUEST_STREAM: Final = 8
@@ -82,7 +84,7 @@ class StreamBudget:
 
     def admit(self, caller: Caller, method: str) -> None:
         """Count a watch until the running task ends, or raise `TooManyStreams`."""
-        is_small = method in SHARED_METHODS or method.endswith(("/Watch", "/WatchLeader", "/WatchRecovery"))
+        is_small = method.rpartition("/")[2] in _SMALL_STREAMS
         weight = 1 if is_small or caller.role > Role.VIEWER else _FLEET_STREAM
         if self._open[caller.name] + weight > self._of_caller:
             raise TooManyStreams(caller.name, self._of_caller // weight)
