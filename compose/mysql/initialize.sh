@@ -15,8 +15,8 @@ clean() {
 load_seed() {
   for file in /seed/*; do
     case ${file,,} in
-      *.sql) echo "loading $file" && clean <"$file" | sql --binary-mode app ;;
-      *.sql.gz) echo "loading $file" && gunzip --stdout <"$file" | clean | sql --binary-mode app ;;
+      *.sql) echo "loading $file" && clean <"$file" | sql app ;;
+      *.sql.gz) echo "loading $file" && gunzip --stdout <"$file" | clean | sql app ;;
       *) echo "ignoring $file: only *.sql and *.sql.gz are loaded" ;;
     esac
   done

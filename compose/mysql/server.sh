@@ -1,8 +1,6 @@
 # What the scripts of a staging server know about it. The host `orders2` is server 2 of the cluster `orders`.
 prefix=${HOSTNAME%?}
 number=${HOSTNAME#"$prefix"}
-cluster=$prefix
-[ "$prefix" != mysql ] || cluster=staging
 
 # MariaDB 11 has no programs with the names of MySQL.
 if command -v mariadbd >/dev/null; then flavor=mariadb; else flavor=mysql; fi

@@ -7,12 +7,6 @@ fail() {
   exit 1
 }
 
-is_replaced() {
-  local request="GET /primary/$cluster HTTP/1.0\r\nHost: localhost\r\n\r\n" response
-  response=$(timeout 5 bash -c 'exec 3<>/dev/tcp/node1/14056 && printf "$0" >&3 && cat <&3' "$request" 2>/dev/null) &&
-    [[ $response == HTTP/1.?\ 200* && $response != *$'\n'"$HOSTNAME:3306"* ]]
-}
-
 [[ $HOSTNAME =~ ^[a-z][a-z0-9-]*[1-9]$ && ! $HOSTNAME =~ ^[0-9a-f]{12}$ ]] ||
   fail "set the hostname of this service to its name: that of its cluster and a digit, such as orders1"
 [ ! -e $unfinished ] ||
@@ -27,11 +21,7 @@ if [ $flavor = mysql ]; then
     --log-replica-updates=ON --relay-log-recovery=ON --replica-net-timeout=4 "$@"
 fi
 
-# A primary that is killed during a commit may have logged a transaction that no replica has, and then cannot rejoin.
-# MySQL is rebuilt by a clone, but MariaDB needs agents for that. With this option, its crash recovery removes the
-# unfinished commits from the log. Some of them may have been acknowledged, so another primary must have them first.
-if is_replaced; then options+=(--init-rpl-role=SLAVE); fi
-
 # MariaDB cannot persist settings, so these are the lines that `primacy preflight` asks for.
+# `--init-rpl-role=SLAVE` would not help a killed primary to rejoin: it also cuts commits that its successor has.
 exec docker-entrypoint.sh mariadbd "${options[@]}" --gtid-strict-mode=ON --log-slave-updates=ON --binlog-format=ROW \
   --sync-binlog=1 --slave-net-timeout=4 --rpl-semi-sync-slave-enabled=ON --rpl-semi-sync-master-wait-point=AFTER_SYNC "$@"

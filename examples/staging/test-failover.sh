@@ -29,7 +29,4 @@ await_log "committed on mysql[23]"
 
 # Without --no-deps, Compose would start mysql1 again, because `app` depends on it through `cli`.
 docker compose logs app | docker compose run --rm --no-deps -T app verify
-
-docker compose start mysql1
-docker compose exec -T cli primacy status --wait
 echo "passed"

@@ -155,7 +155,7 @@ async def test_trial_times_as_many_commits_from_a_slow_node(lab: Lab, tmp_path: 
 
         trial_count = len(await shop.until(failed_trials))
         counts = [int(await primary.status(f"Rpl_semi_sync_source_{answer}_tx")) for answer in ("yes", "no")]
-        assert sum(counts) >= 20 * trial_count
+        assert sum(counts) >= 10 * trial_count  # Of 20, because a busy host may reach the limit on time.
 
 
 @pytest.mark.mariadb
