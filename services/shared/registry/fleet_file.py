@@ -17,7 +17,16 @@ from datetime import datetime, timedelta
 from typing import Annotated, Any, Final, NamedTuple, get_args, get_type_hints
 
 import tomli_w
-from pydantic import BaseModel, ConfigDict, Field, PlainValidator, ValidationError, WithJsonSchema, create_model
+from pydantic import (
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    PlainValidator,
+    ValidationError,
+    WithJsonSchema,
+    create_model,
+)
 
 from services.shared.registry.policy import FIELDS, SIZES, Policy, value_text
 from services.shared.registry.settings import KNOWN
@@ -147,7 +156,7 @@ def _policy_type(name: str, hint: Any) -> Any:
     if kind is timedelta:
         return _parsed(_duration, type=["string", "integer"])
     if kind is int:
-        return Annotated[int, Field(ge=0, lt=2**32, strict=True)]
+        return Annotated[int, Field(ge=0, lt=2**32), BeforeValidator(str)]  # "5" is a number, and true is none.
     return bool if kind is bool else _parsed(_patterns, **_LIST) if kind is str else _choice(kind)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import unicodedata
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -111,8 +112,9 @@ class Difference:
 
     def _compare_clusters(self, tables: Mapping[str, ClusterTable]) -> None:
         fleet, ids = self.fleet, {key: cluster_id for cluster_id, key in self.fleet.keys.items()}
+        composed = {_composed(key): cluster_id for key, cluster_id in ids.items()}
         for key, table in sorted(tables.items()):
-            cluster_id = self._find_cluster(key, table, ids.get(key, ""))
+            cluster_id = self._find_cluster(key, table, ids.get(key) or composed.get(_composed(key), ""))
             if cluster_id and (other := self.cluster_keys.setdefault(cluster_id, key)) != key:
                 self.mistakes.append((("clusters", key), f"is the same cluster as {other}"))
         absent = {cluster_id: key for key, cluster_id in sorted(ids.items()) if cluster_id not in self.cluster_keys}
@@ -156,11 +158,13 @@ class Difference:
             return pb.RegistryItem(cluster_name=name)
 
         stored, declared, present = self.fleet.registry.names.get(cluster_id), table.given("domain"), path[1]
-        is_from_label = stored is None and self.fleet.names.get(cluster_id) == present and not table.domain
+        former = self.fleet.names.get(cluster_id, "")
+        present = former if _composed(former) == _composed(present) else present
+        is_from_label = stored is None and former == present and not table.domain
         if cluster_id in self.cluster_keys and endpoint_in(present) is None and not is_from_label:
             declared["name"] = present
         after = self._compare_item(path, stored, declared, build)
-        if after is not None and (former := self.fleet.names.get(cluster_id)) and former != after.get("name"):
+        if after is not None and former and former != after.get("name"):
             self.warnings.append(f"Applications, routers and roles that use the name {former} lose this cluster")
 
     def _free_names(self, parts: Mapping[str, str]) -> None:
@@ -261,6 +265,11 @@ class Difference:
         for write, path in writes:
             if problem := problems[sites[write.item.instance_site.instance]]:
                 self.mistakes.append(((*path, "site"), problem))
+
+
+def _composed(name: str) -> str:
+    """An editor may save `ö` as two characters, which must not rename a cluster."""
+    return unicodedata.normalize("NFC", name)
 
 
 def _setting(values: Values) -> pb.RegistryItem:

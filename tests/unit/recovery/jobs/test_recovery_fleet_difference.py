@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import tomllib
+import unicodedata
 from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 from primacy.consensus.v1 import registry_pb2 as pb
 
+from services.recovery.controller.policy import Policies
+from services.recovery.controller.state import NodeState
 from services.recovery.jobs.fleet.declared import DeclaredFleet
 from services.recovery.jobs.fleet.difference import Difference
 from services.recovery.jobs.fleet.impact import describe_difference
@@ -181,3 +184,17 @@ def test_a_site_has_one_spelling_and_can_be_renamed() -> None:
     fleet = applied(new_fleet(), '[servers]\na.site = "east"\np.site = "east"')
     assert "differs only in case" in compare(fleet, '[servers]\na.site = "East"').mistakes[0][1]
     assert compare(fleet, '[servers]\na.site = "East"\np.site = "East"').mistakes == []
+
+
+def test_a_name_with_decomposed_letters_is_the_same_name() -> None:
+    difference = compare(applied(new_fleet(), FULL), unicodedata.normalize("NFD", FULL), prune=True)
+    assert (difference.changes, difference.mistakes) == ([], [])
+
+
+def test_only_new_clusters_are_observed_until_their_policies_are_committed() -> None:
+    state = NodeState()
+    policies = Policies(state)
+    state.observe_clusters_but(frozenset({CLUSTER}))
+    assert [policies.policy(cluster_id).mode for cluster_id in (CLUSTER, OTHER)] == [Mode.ACT, Mode.OBSERVE]
+    state.observe_clusters_but(None)
+    assert policies.policy(OTHER).mode is Mode.ACT

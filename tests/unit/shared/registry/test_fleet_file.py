@@ -24,6 +24,7 @@ drill = "Tuesday 03:00 UTC"
 loss_rule = "availability-first"
 block_period = "90m"
 degrade_after = "0s"
+min_observers = 2
 """
 
 
@@ -33,6 +34,7 @@ degrade_after = "0s"
         ("\n", "\r\n"),
         ('"audit.keep"', "audit.keep"),
         ('"5"', "5"),
+        ("= 2", '= "2"'),
         ('["db1:3306", "db2:3306"]', '"DB1, db2."'),
         ('["db1:3306", "db2:3306"]', '["db1:3306,db2:3306"]'),
         ("Tuesday 03:00 UTC", "tue 3:00Z"),
