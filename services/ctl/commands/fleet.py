@@ -65,7 +65,9 @@ async def apply(
     if not (plan or reason.strip()):
         raise CtlError("--reason is required, unless --plan only shows the difference", Exit.USAGE)
     try:
-        document = read_text(Path("/dev/stdin") if str(file) == "-" else file)
+        document = sys.stdin.buffer.read().decode("utf-8-sig") if str(file) == "-" else read_text(file)
+    except UnicodeDecodeError:
+        raise CtlError("the input has another encoding than UTF-8", Exit.USAGE) from None
     except OSError as error:
         raise CtlError(f"{file}: {error.strerror}", Exit.USAGE) from None
     request = pb.ApplyFleetRequest(
