@@ -58,7 +58,7 @@ def _claimed(record: pb.AuditRecord) -> str:
 
 
 def _result(record: pb.AuditRecord) -> Cell:
-    if record.status == "OK":
+    if record.status == "OK" and not record.reason:
         return good("ok")
     return bad(record.reason or record.status)
 

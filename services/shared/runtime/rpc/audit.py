@@ -172,7 +172,7 @@ class AuditInterceptor(HandlerInterceptor):
             with self._recording(method, request, context) as record:
                 response = await handler.unary_unary(request, context)
                 with _no_call_fails(method):
-                    record.recovery_id = recovery_id_of(method, response)
+                    note_response(record, response)
                     if method == _APPLY_FLEET:
                         add_difference(record, request, response)
                 return response
@@ -230,9 +230,9 @@ class AuditInterceptor(HandlerInterceptor):
         record.caller = shown(caller.name, _MAX_NAME)
         if not record.status:
             record.status = (context.code() or grpc.StatusCode.OK).name
-            record.problem = shown(str(context.details() or ""))
-            record.reason = _reason(context.trailing_metadata() or ())
             if record.status != grpc.StatusCode.OK.name:
+                record.problem = shown(str(context.details() or ""))
+                record.reason = _reason(context.trailing_metadata() or ())
                 record.replaced = ""
         self._trail.add(record)
 
@@ -257,12 +257,19 @@ def _claimed_name(request: Message) -> str:
     return str(getattr(request, "owner", ""))
 
 
-def recovery_id_of(method: str, response: Any) -> str:
-    """Return the recovery that an answer (a message, or its bytes from another node) is about; empty = none."""
+def note_response(record: pb.AuditRecord, response: Any) -> None:
+    """Add the recovery that a response is about, and the refusal of a dry run, which is no error of its call.
+
+    Args:
+        response: A message, or its bytes from another node.
+    """
     if isinstance(response, bytes):
-        response = _message_type(method, "output_type").FromString(response)
+        response = _message_type(record.method, "output_type").FromString(response)
     recovery, change = getattr(response, "recovery", None), getattr(response, "change", None)
-    return str(getattr(recovery, "recovery_id", "") or getattr(change, "recovery_id", ""))
+    record.recovery_id = getattr(recovery, "recovery_id", "") or getattr(change, "recovery_id", "")
+    plan: Any = getattr(response, "plan", change)
+    if getattr(plan, "refusal", 0) and not record.recovery_id:
+        record.reason, record.problem = "PLAN_REFUSED", shown(plan.refusal_reason)
 
 
 def add_difference(record: pb.AuditRecord, request: bytes, response: Any) -> None:

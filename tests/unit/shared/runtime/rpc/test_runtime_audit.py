@@ -35,7 +35,7 @@ from lab.nodes.certificates import Authority
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.errors import ClusterUnknown, InvalidField, NoLeader
 from services.shared.runtime.rpc import audit_trail
-from services.shared.runtime.rpc.audit import MAX_TEXT, RECORDED, add_difference, message_text, recovery_id_of
+from services.shared.runtime.rpc.audit import MAX_TEXT, RECORDED, add_difference, message_text, note_response
 from services.shared.runtime.rpc.audit_trail import MAX_RECORDS, PERIOD_S, AuditOutput, AuditTrail, Refusals
 from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.security.callers import FORWARDED_CALLER, Caller
@@ -226,8 +226,24 @@ def test_messages_in_a_map_are_recorded_as_json() -> None:
 
 def test_record_names_the_recovery_of_an_answer_from_another_node() -> None:
     answer = recovery_pb2.StartSwitchoverResponse(recovery=recovery_pb2.Recovery(recovery_id="r1"))
-    method = "/primacy.recovery.v1.RecoveryService/StartSwitchover"
-    assert recovery_id_of(method, answer) == recovery_id_of(method, answer.SerializeToString()) == "r1"
+    for response in (answer, answer.SerializeToString()):
+        record = pb.AuditRecord(method="/primacy.recovery.v1.RecoveryService/StartSwitchover")
+        note_response(record, response)
+        assert (record.recovery_id, record.reason) == ("r1", "")
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        recovery_pb2.StartFailoverResponse(plan={"refusal": "PLAN_REFUSAL_VETO", "refusal_reason": "it lags"}),
+        topology_pb2.RelocateResponse(change={"refusal": 1, "refusal_reason": "it lags"}),
+    ],
+    ids=["recovery", "change"],
+)
+def test_record_of_a_refused_dry_run_has_the_reason(response: Message) -> None:
+    record = pb.AuditRecord()
+    note_response(record, response)
+    assert (record.reason, record.problem) == ("PLAN_REFUSED", "it lags")
 
 
 def test_records_go_to_a_file_and_to_syslog(tmp_path: Path) -> None:
