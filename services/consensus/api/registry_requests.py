@@ -70,7 +70,7 @@ class Kind:
         name: Its field in `RegistryItem`.
         key: Fields that identify an item among those of its kind; every request about an item sets them.
         required: Further fields that every item has.
-        reason_required: A write needs a reason.
+        reason_required: A write needs a reason, unless it is a dry run: a person gives one after seeing the plan.
         duration_ms: Duration if a request names none; None = without end.
         max_ms: Maximum duration.
         longest_text: Maximum number of characters of a text.
@@ -192,7 +192,7 @@ def put_from_request(kind: Kind, request: Any) -> PutItem:
     name = "duration" if hasattr(request, "duration") else "expire_after"
     changed = _changed_fields(kind, request)
     parts = parse_all(
-        origin=lambda: _origin(request, reason_required=kind.reason_required),
+        origin=lambda: _origin(request, reason_required=kind.reason_required and not request.validate_only),
         item=lambda: _checked_item(kind, request, changed),
         mask=lambda: _mask(kind, request, changed),
         expected_index=lambda: _expected_index(kind, request),

@@ -55,7 +55,8 @@ class RoleMissing(DomainError):
 
     def __str__(self) -> str:
         role = "none" if self.role == Role.REFUSED.word else self.role
-        return f"{self.method} needs the role {self.required}, and {self.caller} has {role}: {self._remedy()}"
+        name = self.method.rpartition("/")[2]
+        return f"{name} needs the role {self.required}, and {self.caller} has {role}: {self._remedy()}"
 
     def _remedy(self) -> str:
         if self.caller == UNKNOWN.name:
@@ -194,6 +195,7 @@ _NAMING_TARGETS: Final = frozenset(
 """Methods whose requests name all that they change; so do those of `TopologyService`."""
 _TOPOLOGY: Final = "/primacy.recovery.v1.TopologyService/"
 _CANCEL: Final = "/primacy.recovery.v1.RecoveryService/CancelRecovery"
+_ACKNOWLEDGE: Final = "/primacy.recovery.v1.RecoveryService/Acknowledge"
 _GET_RECOVERY: Final = "/primacy.recovery.v1.RecoveryService/GetRecovery"
 _CLUSTER_FIELDS: Final = frozenset({"cluster", "cluster_id"})
 _WITHOUT_CLUSTER: Final = frozenset({"all", "recovery_id"})
@@ -269,7 +271,7 @@ class ClusterLimits(grpc.aio.ServerInterceptor):
             caller = current_caller()
             if caller.clusters and caller.role < Role.OPERATOR:
                 names = named_by(method, request)
-                if method == _CANCEL:
+                if method in (_CANCEL, _ACKNOWLEDGE) and request.recovery_id:
                     details = type(handler_call_details)(_GET_RECOVERY, ())  # type: ignore[call-arg]
                     wanted = recovery_pb2.GetRecoveryRequest(recovery_id=request.recovery_id)
                     known = await (await continuation(details)).unary_unary(wanted, context)
@@ -281,7 +283,8 @@ class ClusterLimits(grpc.aio.ServerInterceptor):
 
     async def check(self, caller: Caller, method: str, names: tuple[str, ...]) -> None:
         """Raise `ClusterNotAllowed` unless all names belong to clusters of the caller, or if there are none."""
-        problem = await self._problem(caller, names) if names else f"{method} with these arguments names no cluster"
+        unnamed = f"{method.rpartition('/')[2]} with these arguments names no cluster"
+        problem = await self._problem(caller, names) if names else unnamed
         if problem:
             raise ClusterNotAllowed(caller.name, ", ".join(caller.clusters), problem)
 

@@ -45,7 +45,7 @@ class WrongPort(DomainError):
 
     def __str__(self) -> str:
         return (
-            f"{self.method} belongs to {self.service}, normally at port {self.port} of this node; "
+            f"{self.method.rpartition('/')[2]} belongs to {self.service}, normally at port {self.port} of this node; "
             f"the port of recovery ({self.recovery_port}) serves every public method"
         )
 

@@ -68,6 +68,9 @@ class Recovery(recovery_pb2_grpc.RecoveryServiceServicer):
     async def CancelRecovery(self, request: Any, context: Any) -> recovery_pb2.CancelRecoveryResponse:
         return recovery_pb2.CancelRecoveryResponse()
 
+    async def Acknowledge(self, request: Any, context: Any) -> policy_pb2.AcknowledgeResponse:
+        return policy_pb2.AcknowledgeResponse()
+
     async def StartRebuild(self, request: Any, context: Any) -> recovery_pb2.StartRebuildResponse:
         return recovery_pb2.StartRebuildResponse()
 
@@ -104,5 +107,8 @@ async def test_operator_of_some_clusters_changes_no_other(theirs: recovery_pb2_g
     await theirs.CancelRecovery(recovery_pb2.CancelRecoveryRequest(recovery_id="shop1"))
     with pytest.raises(grpc.aio.AioRpcError, match="belongs to the cluster billing"):
         await theirs.CancelRecovery(recovery_pb2.CancelRecoveryRequest(recovery_id="billing"))
-    with pytest.raises(grpc.aio.AioRpcError, match="needs the role admin"):
+    await theirs.Acknowledge(policy_pb2.AcknowledgeRequest(recovery_id="shop1"))
+    with pytest.raises(grpc.aio.AioRpcError, match="belongs to the cluster billing"):
+        await theirs.Acknowledge(policy_pb2.AcknowledgeRequest(recovery_id="billing"))
+    with pytest.raises(grpc.aio.AioRpcError, match='"StartRebuild needs the role admin'):
         await theirs.StartRebuild(recovery_pb2.StartRebuildRequest())
