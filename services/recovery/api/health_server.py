@@ -77,6 +77,8 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
         response.clusters.extend(page)
         if request.with_routers:
             response.routers.extend(self._monitor.routers())
+        if request.with_transactions_behind and request.cluster:
+            response.transactions_behind.update(self._monitor.transactions_behind(clusters[0].cluster_id))
         if request.with_lag_history and request.cluster:
             response.lag_history.extend(self._monitor.lag_history(clusters[0].cluster_id))
             response.write_history.extend(self._monitor.write_history(clusters[0].cluster_id))

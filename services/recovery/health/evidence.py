@@ -59,6 +59,7 @@ class Evidence:
         self.hook_failures = hook_failures
         self.router_reports: Sequence[RouterReport] = ()
         self.shared = SharedEvidence()
+        self.peers_responding: Mapping[str, bool] = {}
         self._group_conditions: tuple[Sequence[Condition], Sequence[Condition]] = (), ()
         """The last conditions of the group, without and with their transition times."""
         self.logins: Mapping[str, Condition] = {}
@@ -88,6 +89,7 @@ class Evidence:
             Observer(name, ObserverStanding.AGREES if report and report.has_readings else ObserverStanding.SILENT)
             for name, report in sorted({**view.peers, view.local.node: view.local}.items())
         ]
+        self.peers_responding = {name: report is not None for name, report in view.peers.items()}
         without_hook = [report.node for report in view.reports if not report.has_fencing_hook]
         restore_quorum = advise_quorum(view) if any(cause.reason == NO_QUORUM for cause in conditions) else None
         shared = SharedEvidence(

@@ -29,6 +29,7 @@ from services.recovery.health.dry_runs import DryRuns
 from services.recovery.health.evidence import Evidence
 from services.recovery.health.group import GroupView, restrict_advice_without_quorum
 from services.recovery.health.observations import Recorder, Vantage, classify_cluster
+from services.recovery.health.replicas import count_transactions_behind
 from services.recovery.health.routers import list_routers
 from services.recovery.health.verdict import build_fleet_health, list_causes
 from services.shared.advice.advice import Advice, WaitUntil
@@ -135,6 +136,9 @@ class HealthMonitor:
         """Return the routers that any node knows, by name."""
         return list(list_routers(self._evidence.router_reports, self._state.registry.routers))
 
+    def transactions_behind(self, cluster_id: str) -> dict[str, int]:
+        return count_transactions_behind(self._app.node.cluster(cluster_id))
+
     def lag_history(self, cluster_id: str) -> list[pb.LagSample]:
         """Return the lag of a known cluster in each minute of the last day, oldest first."""
         history = self.assessor.histories[cluster_id]
@@ -227,6 +231,7 @@ class HealthMonitor:
         self._record((*due, *removed), topology)
         self.fleet = build_fleet_health(conditions, self.clusters.values())
         self.fleet.node = self._app.node.name
+        self.fleet.peers_responding.update(self._evidence.peers_responding)
         if state.staleness is not None:
             self.fleet.staleness.FromTimedelta(state.staleness)
         if changed or removed:

@@ -9,6 +9,7 @@ from primacy.recovery.v1.health_pb2 import ReplicaVerdict
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.operations import dialect_of
+from services.recovery.core.model.servers.positions import get_unapplied
 from services.recovery.health.group import report_not_ready
 from services.shared.advice.advice import Advice, RunSql
 from services.shared.advice.replication import NEW_SERVER_ID
@@ -39,6 +40,29 @@ def list_replica_verdicts(cluster: Cluster, primary: Instance) -> Iterator[Repli
             grade=ReplicaVerdict.Grade.Value(f"GRADE_{readiness.grade.name}"),
             reasons=[ReplicaVerdict.Reason(code=reason.kind.value, text=reason.text) for reason in readiness.reasons],
         )
+
+
+def count_transactions_behind(cluster: Cluster) -> dict[str, int]:
+    """Return how many transactions each replica has yet to apply, by endpoint, where known.
+
+    Two servers are read at different moments. With 1,000 writes a second and readings 2 s apart, a replica that is up
+    to date would seem 2,000 behind. So a replica that is receiving is compared with what it has received itself.
+    """
+    primary = None if cluster.primary is None else cluster.snapshot.at(cluster.primary.key)
+    if primary is None:
+        return {}
+    counts = {}
+    for server in cluster.servers:
+        if server.key == primary.key or not server.channels or not server.uses_gtids:
+            continue
+        channel = next((channel for channel in server.channels if channel.is_receiving), None)
+        if channel is not None and server.responds:
+            missing = get_unapplied(server, channel.source)
+        else:
+            missing = primary.executed_gtids - server.executed_gtids
+        if missing.is_known:
+            counts[str(server.key)] = missing.count()
+    return counts
 
 
 def check_for_ready_replica(cluster: Cluster, primary: Instance) -> Iterator[Condition]:

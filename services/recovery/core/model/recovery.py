@@ -197,6 +197,7 @@ class Recovery:
     options: RecoveryOptions | None = None
     write_block: timedelta | None = None
     outage: timedelta | None = None
+    outage_end_time: datetime | None = None
     outage_open: bool = False
     durability_lowered: bool = False
     cancelled_by: str = ""

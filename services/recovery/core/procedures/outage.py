@@ -115,13 +115,14 @@ def record_outage(run: Run, commit_delay: timedelta | None) -> None:
         run.update(outage_open=True)
     elif (start_time := _find_certain_start(run)) is not None:
         route_time = min(run.route_time or commit_time, run.now)  # It may be by the clock of another node.
-        run.update(outage=max(commit_time + commit_delay, route_time) - start_time)
+        end_time = max(commit_time + commit_delay, route_time)
+        run.update(outage=end_time - start_time, outage_end_time=end_time)
 
 
 def record_outage_of_rollback(run: Run) -> None:
     """Record the outage of a switchover that has just been rolled back, if applications have noticed it."""
     if not run.cluster.is_closed and (start_time := _find_certain_start(run)) is not None:
-        run.update(outage=run.now - start_time)
+        run.update(outage=run.now - start_time, outage_end_time=run.now)
 
 
 def _find_certain_start(run: Run) -> datetime | None:

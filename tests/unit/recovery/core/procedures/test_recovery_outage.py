@@ -41,6 +41,7 @@ def test_replica_that_is_still_receiving_ends_no_outage(receiving: str, outage: 
     record_outage(run, commit_delay=timedelta())
 
     assert (run.recovery.outage, run.recovery.outage_open) == (outage, outage is None)
+    assert run.recovery.outage_end_time == (outage and NOW + outage)
 
 
 @pytest.mark.parametrize(
