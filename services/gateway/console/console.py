@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from importlib import resources
 from typing import Final
 from urllib.parse import quote
@@ -16,8 +17,10 @@ import grpc
 
 from services.gateway.console.upstream import BoardFeed
 from services.gateway.http import Receive, Request, Response, Send, read_body, while_connected
+from services.gateway.rpc import public_methods
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.security.callers import Caller
+from services.shared.runtime.security.roles import Role
 
 FEED: Final = "/console/feed"
 _FILES: Final = "/console/"
@@ -28,6 +31,7 @@ _TYPES: Final = {
     "js": "text/javascript; charset=utf-8",
     "svg": "image/svg+xml",
 }
+_DIALOG_FIELDS: Final = ("request_id", "owner", "reason", "expected_epoch", "confirmed")
 _HEARTBEAT_S: Final = 0.7
 """A page without data for 1.8 s reports that the node does not respond."""
 
@@ -86,7 +90,12 @@ class Console:
         async def write(data: bytes) -> None:
             await send({"type": "http.response.body", "body": data, "more_body": True})
 
-        about = {"caller": _shown(reader), "peers": self._peers, "trace_url": self._trace_url}
+        about = {
+            "caller": _shown(reader),
+            "methods": _describe_methods(reader.role),
+            "peers": self._peers,
+            "trace_url": self._trace_url,
+        }
         await write(json.dumps(about).encode() + b"\n")
         async with self._upstream.read() as board:
             seen: int | None = None
@@ -123,6 +132,19 @@ def _view_for(path: str) -> tuple[str, ...]:
 
 def _shown(caller: Caller) -> dict[str, object]:
     return {"name": caller.name, "role": caller.role.word, "clusters": caller.clusters}
+
+
+@cache
+def _describe_methods(role: Role) -> dict[str, object]:
+    """Return the methods that change something: which fields a dialog fills in, and whether the role may call them."""
+    return {
+        path.lstrip("/"): {
+            "fields": [name for name in _DIALOG_FIELDS if name in method.request.DESCRIPTOR.fields_by_name],
+            "isAllowed": role.includes(method.role),
+        }
+        for path, method in public_methods().items()
+        if method.role > Role.VIEWER
+    }
 
 
 def _policy(peers: list[str]) -> bytes:

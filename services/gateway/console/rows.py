@@ -14,11 +14,12 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2, journal_pb2, primary_pb2, registry_pb2
-from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2
+from primacy.consensus.v1 import cluster_pb2, consensus_pb2, journal_pb2, primary_pb2, registry_pb2
+from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, report_pb2
 from primacy.topology.v1 import topology_pb2
 
-from services.shared.narration.recoveries import narrate
+from services.shared.narration.loss import count_lost, name_loss
+from services.shared.narration.recoveries import format_outage, narrate
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.instance import PromotionRule
@@ -68,9 +69,12 @@ def instance_row(message: topology_pb2.Instance) -> Row:
         rule=None if rule is PromotionRule.NEUTRAL else rule.name.lower(),
         coPrimary=instance.co_primary or None,
         groupRole=instance.group and _word(topology_pb2.GroupMemberRole, message.group.role, "GROUP_MEMBER_ROLE_"),
-        downtime=downtime
-        and _compact(by=downtime.owner, reason=downtime.reason, until=_milliseconds(message.downtime.end_time)),
+        downtime=None if downtime is None or downtime.is_drain else _absence(message.downtime),
     )
+
+
+def _absence(order: topology_pb2.Downtime | cluster_pb2.DrainedServer) -> Row:
+    return _compact(by=order.owner, reason=order.reason, until=_milliseconds(order.end_time))
 
 
 def _source(channel: ReplicationChannel) -> Row:
@@ -160,39 +164,57 @@ def recovery_row(record: journal_pb2.RecoveryRecord) -> Row:
         promoted=narrative.promoted or None,
         by=recovery.started_by,
         error=recovery.error,
-        mayHaveLost=narrative.may_have_lost or narrative.found_loss or None,
+        loss=loss_row(narrative),
+        acknowledged=record.HasField("acknowledgement") or None,
         start=_milliseconds(record.register_time) or _milliseconds(recovery.start_time),
         end=_milliseconds(record.close_time) or _milliseconds(recovery.end_time),
         outage=recovery.outage.ToMilliseconds() if recovery.HasField("outage") else None,
+        outageEnd=_milliseconds(recovery.outage_end_time),
         outageText=narrative.outage,
         outageOpen=recovery.outage_open or None,
     )
+
+
+def loss_row(narrative: recovery_pb2.Narrative) -> Row | None:
+    """Return what a recovery may have lost; None if it has lost nothing."""
+    if not narrative.may_have_lost and not narrative.found_loss:
+        return None
+    return _compact(text=narrative.loss, count=narrative.max_lost_transactions or None)
 
 
 def verdict_row(fleet: health_pb2.FleetHealth) -> Row:
     return _compact(
         state=_word(health_pb2.Verdict, fleet.verdict, "VERDICT_"),
         summary=fleet.summary,
+        peersResponding=dict(sorted(fleet.peers_responding.items())) or None,
         conditions=[_condition(condition) for condition in fleet.conditions],
     )
 
 
 def health_row(cluster: health_pb2.ClusterHealth) -> Row:
+    drained = (server for server in cluster.planned_work.drained if server.endpoint != cluster.primary)
     return _compact(
         state=_word(health_pb2.Verdict, cluster.verdict, "VERDICT_"),
         name=cluster.name,
         story=MessageToDict(cluster.story) or None,
         cause=_word(analysis_pb2.Condition.Type, cluster.cause, "TYPE_") if cluster.cause else None,
         conditions=[_condition(condition) for condition in cluster.conditions],
-        rehearsal=MessageToDict(cluster.rehearsal) or None,
+        rehearsal=_rehearsal(cluster.rehearsal) if cluster.HasField("rehearsal") else None,
         agents={server: MessageToDict(report) for server, report in sorted(cluster.agents.items())} or None,
         agentsSummary=cluster.agents_summary,
         roles=_roles(cluster) or None,
         replicas={replica.endpoint: _verdict(replica) for replica in cluster.replicas} or None,
         lastPromotion=MessageToDict(cluster.last_promotion) or None,
-        drained=[server.endpoint for server in cluster.planned_work.drained],
+        drained={server.endpoint: _absence(server) for server in drained} or None,
         drill=MessageToDict(cluster.planned_work.drill) or None,
         verifications=list(map(MessageToDict, cluster.planned_work.verifications)) or None,
+    )
+
+
+def _rehearsal(rehearsal: health_pb2.Rehearsal) -> Row:
+    loss = rehearsal.loss
+    return _compact(
+        successor=rehearsal.successor, loss=name_loss(loss), proof=loss.proof, isLossless=count_lost(loss) == 0
     )
 
 
@@ -222,6 +244,43 @@ def _condition(condition: analysis_pb2.Condition) -> Row:
         accepted=condition.accepted,
         pending=condition.pending or None,
     )
+
+
+def report_row(report: report_pb2.GetReportResponse) -> Row:
+    """Return the report on a period: first the clusters with losses, then those with the longest outages."""
+
+    def severity(cluster: report_pb2.ClusterReport) -> tuple[bool, int, int]:
+        without_writes, unprotected = cluster.without_writes, cluster.unprotected
+        return bool(cluster.lossy_recovery_ids), without_writes.ToMilliseconds(), unprotected.ToMilliseconds()
+
+    return _compact(
+        clusters=list(map(_cluster_report, sorted(report.clusters, key=severity, reverse=True))),
+        end=_milliseconds(report.period.end_time),
+        journalBegin=_milliseconds(report.journal_begin_time),
+        silentNodes=list(report.silent_nodes),
+    )
+
+
+def _cluster_report(cluster: report_pb2.ClusterReport) -> Row:
+    is_observed = cluster.HasField("without_writes")
+    times = (cluster.without_writes, cluster.one_copy, cluster.unprotected)
+    return _compact(
+        id=cluster.cluster_id,
+        name=cluster.name,
+        failovers=cluster.failover_count,
+        switchovers=cluster.switchover_count,
+        lossyRecoveries=list(cluster.lossy_recovery_ids),
+        maxLost=cluster.max_lost_transactions if cluster.HasField("max_lost_transactions") else None,
+        times=[_total(time.ToTimedelta()) if is_observed else "?" for time in times],
+        unobserved=_total(cluster.unobserved.ToTimedelta()),
+    )
+
+
+def _total(time: timedelta) -> str:
+    """Return a sum of times; a single outage reads as it does on its record."""
+    if time < timedelta(hours=2):
+        return format_outage(time) if time else "0"
+    return f"{time / timedelta(hours=1):.0f} h" if time.days < 2 else f"{time / timedelta(days=1):.0f} d"
 
 
 def group_row(status: consensus_pb2.GetStatusResponse, settings: Sequence[registry_pb2.Setting]) -> Row:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from datetime import timedelta
 from functools import partial
@@ -14,16 +14,23 @@ from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
 from primacy.consensus.v1 import (
     consensus_pb2,
     consensus_pb2_grpc,
-    journal_pb2,
     primary_pb2,
     registry_pb2,
     registry_pb2_grpc,
 )
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
-from primacy.recovery.v1 import health_pb2, health_pb2_grpc, recovery_pb2, recovery_pb2_grpc
+from primacy.recovery.v1 import (
+    health_pb2,
+    health_pb2_grpc,
+    recovery_pb2,
+    recovery_pb2_grpc,
+    report_pb2,
+    report_pb2_grpc,
+)
 
 from services.gateway.console import rows
 from services.gateway.console.board import Board
+from services.gateway.console.recoveries import RecoveryRows
 from services.shared.group.follower import ConsensusFollower
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.grpc_client import end_if_cancelled, follow
@@ -39,6 +46,8 @@ _CALL_S: Final = 2.0
 _LEAST_INTERVAL_S: Final = 0.1
 """Changes are sent at most ten times a second."""
 _MAX_BLOCKERS: Final = 500
+_REPORT_S: Final = 60.0
+"""A report on 1,000 clusters takes about 0.5 s."""
 
 
 class BoardFeed:
@@ -56,10 +65,12 @@ class BoardFeed:
             channels["recovery"]
         )
         self._health: health_pb2_grpc.HealthServiceAsyncStub = health_pb2_grpc.HealthServiceStub(channels["recovery"])
+        self._report: report_pb2_grpc.ReportServiceAsyncStub = report_pb2_grpc.ReportServiceStub(channels["recovery"])
         consensus = channels["consensus"]
         self._group: consensus_pb2_grpc.GroupServiceAsyncStub = consensus_pb2_grpc.GroupServiceStub(consensus)
         self._registry: registry_pb2_grpc.RegistryServiceAsyncStub = registry_pb2_grpc.RegistryServiceStub(consensus)
         self._consensus = ConsensusFollower(consensus, silence=_SILENCE)
+        self._recoveries = RecoveryRows(self.board, self._recovery)
         self._readers = 0
         self._tasks: list[asyncio.Task[None]] = []
         self._end: asyncio.TimerHandle | None = None
@@ -95,9 +106,12 @@ class BoardFeed:
                 self._repeat("discovery", self._follow_topology),
                 self._repeat("analysis", self._follow_findings),
                 self._consensus.follow_primaries(self._take_primaries, lose_consensus),
-                self._consensus.follow_recoveries(self._take_recoveries, lose_consensus),
+                self._consensus.follow_recoveries(self._recoveries.take, lose_consensus),
+                self._consensus.follow_registry_items(self._take_registry, lose_consensus),
+                self._repeat("recovery", self._recoveries.correct_losses),
                 self._repeat("consensus", self._poll_group),
                 self._repeat("recovery", self._poll_blockers),
+                self._repeat("recovery", self._poll_report),
                 self._repeat("recovery", self._follow_health),
             )
         ]
@@ -176,17 +190,15 @@ class BoardFeed:
     def _take_primaries(self, message: primary_pb2.WatchPrimariesResponse, first: bool) -> None:
         self._responds("consensus")
         changed = {primary.cluster_id: rows.primary_row(primary) for primary in message.changed}
-        self._put_rows("primary", changed, message.removed_cluster_ids, first=first)
-
-    def _take_recoveries(self, message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
-        changed = {record.recovery_id: rows.recovery_row(record) for record in message.changed}
-        self._put_rows("recovery", changed, message.removed_recovery_ids, first=first)
-
-    def _put_rows(self, kind: str, changed: Mapping[str, rows.Row], removed: Iterable[str], *, first: bool) -> None:
         if first:  # A new stream does not name the rows that were removed while none was open.
-            self.board.replace(kind, changed)
-        for name, row in (*changed.items(), *dict.fromkeys(removed).items()):
-            self.board.put(f"{kind}/{name}", row)
+            self.board.replace("primary", changed)
+        for cluster_id, row in (*changed.items(), *dict.fromkeys(message.removed_cluster_ids).items()):
+            self.board.put(f"primary/{cluster_id}", row)
+
+    def _take_registry(self, message: registry_pb2.WatchRegistryResponse, first: bool) -> None:
+        """Let pages read the policies and settings again."""
+        if message.complete and (first or message.changed or message.removed):
+            self.board.put("registryRevision", message.revision)
 
     async def _poll_group(self) -> None:
         while True:
@@ -204,6 +216,20 @@ class BoardFeed:
             blocked = answer.blocked[:_MAX_BLOCKERS]
             self.board.replace("blocker", {entry.instance: rows.blocker_row(entry) for entry in blocked})
             await asyncio.sleep(_POLL_S)
+
+    async def _poll_report(self) -> None:
+        while True:
+            report = page = await self._report.GetReport(report_pb2.GetReportRequest(), timeout=_REPORT_S)
+            while page.next_page_token:
+                request = report_pb2.GetReportRequest(
+                    since_time=report.period.begin_time,
+                    until_time=report.period.end_time,
+                    page_token=page.next_page_token,
+                )
+                page = await self._report.GetReport(request, timeout=_REPORT_S)
+                report.clusters.extend(page.clusters)
+            self.board.put("report", rows.report_row(report))
+            await asyncio.sleep(_REPORT_S)
 
     async def _follow_health(self) -> None:
         call = self._health.WatchHealth(health_pb2.WatchHealthRequest(view=health_pb2.HEALTH_VIEW_FULL))

@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,11 +15,10 @@ import pytest
 import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 from playwright.async_api import Browser, Page, expect
-from primacy.consensus.v1 import journal_pb2, primary_pb2
+from primacy.consensus.v1 import journal_pb2, primary_pb2, registry_pb2
 from primacy.consensus.v1.audit_pb2 import AuditRecord, ListAuditRecordsResponse
-from primacy.discovery.v1.discovery_pb2 import GetTopologyResponse
-from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, topology_pb2
-from primacy.topology.v1.topology_pb2 import THREAD_STATE_OFF, TopologySnapshot
+from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, report_pb2, topology_pb2
+from primacy.topology.v1.topology_pb2 import THREAD_STATE_OFF
 
 from lab.browser import chromium
 from lab.nodes.certificates import Authority, bearer_token, trust_state
@@ -33,6 +33,7 @@ from services.shared.registry.items import Scope
 from services.shared.registry.policy import Durability, Mode
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
+from tests.support.console import close
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -57,11 +58,21 @@ async def page(browser: Browser) -> AsyncIterator[Page]:
     await made.close()
 
 
+@asynccontextmanager
+async def _serving(node: ScriptedNode, page: Page) -> AsyncIterator[int]:
+    """Yield the port of a gateway. The page polls, and must not connect while the gateway stops."""
+    async with node.behind_gateway() as port:
+        try:
+            yield port
+        finally:
+            await page.goto("about:blank")
+
+
 async def test_large_fleet_has_few_elements_and_texts_of_servers_stay_texts(page: Page) -> None:
     fleet = [each for number in range(500) for each in cluster_named(f"shop{number:03}", 19)]
     node = ScriptedNode(fleet)
     primary = fleet[20 * 400]
-    async with node.behind_gateway() as port:
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/")
         await expect(page.get_by_text("500 healthy")).to_be_visible()
         assert await page.locator(".cluster-row").count() < 50
@@ -84,7 +95,7 @@ async def test_large_fleet_has_few_elements_and_texts_of_servers_stay_texts(page
 
 
 async def test_search_keeps_the_focus_while_the_page_gets_the_fleet_again(page: Page) -> None:
-    async with ScriptedNode(cluster_named("shop", 1)).behind_gateway() as port:
+    async with _serving(ScriptedNode(cluster_named("shop", 1)), page) as port:
         await page.goto(f"http://127.0.0.1:{port}/")
         await expect(page.locator(".cluster-row")).to_have_count(1)
         await page.keyboard.press("/")
@@ -99,7 +110,7 @@ async def test_search_keeps_the_focus_while_the_page_gets_the_fleet_again(page: 
 
 
 async def test_slow_answer_is_shown_unless_a_newer_one_has_arrived(page: Page) -> None:
-    async with ScriptedNode(cluster_named("shop", 1)).behind_gateway() as port:
+    async with _serving(ScriptedNode(cluster_named("shop", 1)), page) as port:
         await page.goto(f"http://127.0.0.1:{port}/")
         shown = await page.evaluate(
             """async () => {
@@ -162,6 +173,26 @@ async def test_token_signs_in_over_tls(browser: Browser, tmp_path: Path) -> None
         assert await signed_in.evaluate("sessionStorage.length") == 0
 
 
+async def test_fleet_shows_the_last_thirty_days_with_losses_first_and_unknown_times_as_unknown(page: Page) -> None:
+    shop, mall = cluster_named("shop", 1), cluster_named("mall", 1)
+    node, pages = ScriptedNode(shop + mall), [report_pb2.GetReportResponse(next_page_token="1") for _ in range(2)]
+    pages[0].clusters.add(cluster_id=mall[0].cluster_id, name="mall", unobserved=timedelta(days=30))
+    times = {"without_writes": timedelta(seconds=179), "one_copy": timedelta(), "unprotected": timedelta(hours=5)}
+    loss = {"lossy_recovery_ids": ["0b8e4d3a-1"], "max_lost_transactions": 44}
+    pages[1].clusters.add(cluster_id=shop[0].cluster_id, name="shop", failover_count=1, **times, **loss)
+    pages[1].ClearField("next_page_token")
+    node.answers["GetReport"] = lambda request: pages[int(request.page_token or 0)]
+    async with _serving(node, page) as port:
+        await page.goto(f"http://127.0.0.1:{port}/")
+        await page.get_by_text("Last 30 days: 1 failover, 0 switchovers · 1 may have lost data").click()
+        rows = page.locator(".report tbody tr")
+        lost = "up to 44 transactions 0b8e4d3a"
+        await expect(rows.first.locator("td")).to_have_text(["shop", "1", "0", lost, "179 s", "0", "5 h", "0"])
+        await expect(rows.last.locator("td")).to_have_text(["mall", "0", "0", "0", "?", "?", "?", "30 d"])
+        await page.get_by_role("searchbox").fill("mall")
+        await expect(rows).to_have_count(1)
+
+
 async def test_findings_that_were_held_back_are_shown(page: Page) -> None:
     fleet = cluster_named("shop", 2)
     node = ScriptedNode(fleet)
@@ -177,7 +208,7 @@ async def test_findings_that_were_held_back_are_shown(page: Page) -> None:
     attempt.end_time.FromSeconds(attempt.begin_time.seconds + 90)
     answer = recovery_pb2.ListAttemptsResponse(attempts=[attempt], since_time=attempt.begin_time)
     node.answers["ListAttempts"] = lambda _: answer
-    async with node.behind_gateway() as port:
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/recoveries")
         line = page.locator(".line li")
         await expect(line).to_contain_text("Held back: dead-primary, shop-1:3306")
@@ -193,7 +224,7 @@ async def test_cluster_shows_the_last_verification_of_each_replica(page: Page) -
     add(replica=second.endpoint, state="STATE_DIFFERENT", end_time=now).results.add(table=_EVIL, reason="rows differ")
     add(replica=third.endpoint, state="STATE_RUNNING")
     node.first["WatchHealth"] = lambda: health_pb2.WatchHealthResponse(changed=[cluster])
-    async with node.behind_gateway() as port:
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         lines = page.locator("section", has_text="Verified rows").locator("p")
         await expect(lines).to_contain_text(
@@ -224,7 +255,7 @@ async def test_timeline_shows_the_primaries_the_lag_and_the_failover(page: Page)
         close_time=time_to_proto(now - timedelta(minutes=20)),
     )
     node.first["WatchRecords"] = lambda: journal_pb2.WatchRecordsResponse(changed=[record])
-    async with node.behind_gateway() as port:
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         await expect(page.locator(".timeline .term")).to_have_text(["shop-1:3306", "shop-2:3306"])
         await expect(page.locator(".timeline .highest")).to_have_text(["not known yet", "peak 12 s"])
@@ -252,7 +283,7 @@ async def test_timeline_begins_with_the_cluster_and_routine_recoveries_are_folde
     )
     node.first["WatchPrimaries"] = lambda: primary_pb2.WatchPrimariesResponse(revision=1, changed=[primary])
     node.first["WatchRecords"] = lambda: journal_pb2.WatchRecordsResponse(changed=[record])
-    async with node.behind_gateway() as port:
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/recoveries")
         routine = page.get_by_role("button", name="Show durability settings (1)")
         await expect(routine).to_be_visible()
@@ -267,25 +298,21 @@ async def test_timeline_begins_with_the_cluster_and_routine_recoveries_are_folde
 
 async def test_table_has_the_figures_of_each_server_and_the_tree_its_routers(page: Page) -> None:
     fleet = primary, receiving, stopped = cluster_named("shop", 2)
-    origin = primary.server_uuid
-    primary.executed_gtid_set = f"{origin}:1-900:import:1-5"
-    receiving.executed_gtid_set, receiving.channels[0].received_gtid_set = f"{origin}:1-97:99", f"{origin}:50-100"
-    stopped.executed_gtid_set, stopped.channels[0].io_error = f"{origin}:1-100", "access denied"
+    stopped.channels[0].io_error = "access denied"
     stopped.channels[0].io_state = THREAD_STATE_OFF
     node, health = ScriptedNode(fleet), health_pb2.GetHealthResponse()
     health.routers.add(name="web1", kind="HAProxy", cluster_ids=[primary.cluster_id])
     health.routers.add(name="of another cluster", kind="HAProxy")
     node.answers["GetHealth"] = lambda _: health
-    node.answers["GetTopology"] = lambda _: GetTopologyResponse(snapshot=TopologySnapshot(instances=fleet))
-    async with node.behind_gateway() as port:
+    health.transactions_behind.update({receiving.endpoint: 0, stopped.endpoint: 1_805})
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         rows = page.get_by_label("Servers").locator("tbody tr")
         await expect(rows.locator("a")).to_have_text(["shop-1:3306", "shop-3:3306", "shop-2:3306"])
-        await expect(rows.locator("td:nth-child(5)")).to_have_text(["–", "805", "2"])
+        await expect(rows.locator("td:nth-child(5)")).to_have_text(["–", "1,805", "0"])
         await rows.get_by_text("IO stopped, SQL runs").click()
         await expect(rows.get_by_text("access denied")).to_be_visible()
         await expect(page.locator(".card.router b")).to_have_text(["web1"])
-        await page.goto("about:blank")
 
 
 async def test_repeated_attempts_are_one_entry_and_the_audit_log_names_the_cluster(page: Page) -> None:
@@ -300,17 +327,17 @@ async def test_repeated_attempts_are_one_entry_and_the_audit_log_names_the_clust
     node.first["WatchRecords"] = lambda: records
     request = {"scope": {"cluster": fleet[0].cluster_id}, "policy": {"mode": "MODE_ACT"}, "validate_only": True}
     request["fixes"] = {"db1:3306": {"variables": {"read_only": "ON"}, "channel_timers": False}}
+    request["reason"] = "DISK_FULL"
     call = AuditRecord(caller="cert:ann", method="/a.B/SetPolicy", status="OK", arguments=json.dumps(request))
     call.start_time.GetCurrentTime()
     node.answers["ListAuditRecords"] = lambda _: ListAuditRecordsResponse(records=[call])
-    async with node.behind_gateway() as port:
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/recoveries")
         await expect(page.locator(".line .what .quiet")).to_have_text(["shop · 3 attempts", "shop · failed"])
         await page.get_by_role("link", name="Audit").click()
         cells = page.locator("td:not(:first-child)")
-        details = "mode: act · db1:3306 (read only: ON)"
+        details = "mode: act · db1:3306 (read only: ON) · reason: DISK_FULL"
         await expect(cells).to_have_text(["cert:ann", "Dry run: set policy", "shop", "ok", details])
-        await page.goto("about:blank")
 
 
 async def _drag(page: Page, server: str, target: str) -> None:
@@ -334,23 +361,26 @@ async def test_replica_is_dragged_and_moved_after_its_plan_was_confirmed(page: P
             change.steps.add(
                 number=1, instance=request.instance, statements=["START REPLICA"], purpose="let it replicate"
             )
-            change.state = change.STATE_UNSPECIFIED if request.validate_only else change.STATE_SUCCEEDED
+            change.impact.gives_up.add(kind="KIND_PROTECTION", text=_EVIL, key="semi-sync")
+            change.recovery_id = request.request_id
         return topology_pb2.RelocateResponse(change=change)
 
     def steps() -> recovery_pb2.WatchRecoveryResponse:
         step = recovery_pb2.Step(number=1, kind=recovery_pb2.STEP_KIND_CHANGE, state=recovery_pb2.Step.STATE_DONE)
-        return recovery_pb2.WatchRecoveryResponse(recovery=recovery_pb2.Recovery(steps=[step]))
+        ended = recovery_pb2.Recovery(recovery_id="r1", steps=[step], state="STATE_SUCCEEDED", end_time={"seconds": 1})
+        return recovery_pb2.WatchRecoveryResponse(recovery=ended)
 
     node.answers["Relocate"] = relocate
     node.first["WatchRecovery"] = steps
-    async with node.behind_gateway() as port:
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         await _drag(page, "shop-3:3306", "shop-4:3306")
         await expect(page.get_by_role("alert")).to_have_text("Not possible. shop-4:3306 has no binary log")
-        await page.keyboard.press("Escape")
+        await close(page)
 
         await _drag(page, "shop-3:3306", "shop-2:3306")
         await expect(page.locator("dialog code")).to_have_text("START REPLICA")
+        await expect(page.locator("dialog .consequence p")).to_have_text(_EVIL)
         assert all(request.validate_only for request in asked)
         await page.get_by_label("Reason").fill("less traffic")
         await page.keyboard.press("Enter")
@@ -361,17 +391,10 @@ async def test_replica_is_dragged_and_moved_after_its_plan_was_confirmed(page: P
             False,
             "shop-2",
         )
-        assert await page.locator("dialog a").get_attribute("href") == f"#/recovery/{asked[-1].request_id}"
-
-
-_ACTIONS = (
-    "Make it the primary",
-    "Stop replication",
-    "Detach",
-    "Make writable",
-    "Downtime",
-    "Failover",
-)
+        assert [consequence.key for consequence in asked[-1].confirmed.gives_up] == ["semi-sync"]
+        await page.get_by_role("link", name="The record").click()
+        await expect(page.locator("dialog")).to_be_hidden()
+        assert page.url.endswith("#/recovery/r1")
 
 
 def _accepting(node: ScriptedNode) -> ScriptedNode:
@@ -409,7 +432,7 @@ def _advised(cluster_id: str) -> list[Request]:
 async def test_advised_requests_are_buttons_and_names_lack_their_common_domain(page: Page) -> None:
     fleet = cluster_named("shop", 2, domain=".prod.example.net")
     node = _accepting(ScriptedNode(fleet))
-    async with node.behind_gateway() as port:
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         await expect(page.locator(".card.good b")).to_have_text(["shop-1:3306", "shop-2:3306", "shop-3:3306"])
         requests = _advised(fleet[0].cluster_id)
@@ -424,7 +447,7 @@ async def test_advised_requests_are_buttons_and_names_lack_their_common_domain(p
             async with page.expect_request(f"**/{request.method}") as sent:
                 await page.locator("dialog button.primary").click()
             await expect(page.locator("dialog .result"), request.command).to_have_text("Done.")
-            await page.keyboard.press("Escape")
+            await close(page)
             assert json.loads(request.body).items() <= json.loads((await sent.value).post_data or "").items()
 
 
@@ -432,8 +455,10 @@ async def test_steps_of_advice_are_numbered_and_their_buttons_name_their_effects
     fleet = cluster_named("shop", 2)
     node, scope = ScriptedNode(fleet), Scope(fleet[0].cluster_id)
     lower = advised.set_policy(scope, "shop", durability=Durability.ASYNC).that(gives_up="the second copy of writes")
+    impact = {"gives_up": [{"kind": "KIND_PROTECTION", "text": "One copy."}]}
+    node.answers["SetPolicy"] = lambda _: registry_pb2.SetPolicyResponse(impact=impact)
     restore = advised.set_policy(scope, "shop", durability=Durability.STRICT)
-    async with node.behind_gateway() as port:
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         await expect(page.locator(".card.good")).to_have_count(3)
         node.find(fleet[0], "writes FAIL.", Advice.of(lower, restore))
@@ -442,7 +467,7 @@ async def test_steps_of_advice_are_numbered_and_their_buttons_name_their_effects
         await expect(page.locator(".action ol")).to_have_css("list-style-type", "decimal")
         await expect(buttons.first, "it is not highlighted").to_have_css("background-color", "rgb(255, 255, 255)")
         await buttons.first.click()
-        await expect(page.locator("dialog")).to_contain_text("This gives up the second copy of writes.")
+        await expect(page.locator("dialog .consequence p")).to_have_text("One copy.")
 
 
 async def test_phases_cover_the_time_from_the_failure_to_the_end(page: Page) -> None:
@@ -454,7 +479,7 @@ async def test_phases_cover_the_time_from_the_failure_to_the_end(page: Page) -> 
     recovery.phases.add(phase="promote", elapsed=Duration(seconds=2))
     node = ScriptedNode(cluster_named("shop", 1))
     node.answers["GetRecovery"] = lambda _: recovery_pb2.GetRecoveryResponse(recovery=recovery)
-    async with node.behind_gateway() as port:
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/recovery/1")
         await expect(page.locator(".phases span")).to_have_text(["detect", "confirm", "promote", "finish"])
         await expect(page.locator(".phases b")).to_have_text(["4.0 s", "1.0 s", "2.0 s", "3.0 s"])
@@ -467,7 +492,7 @@ async def test_routers_are_listed_with_their_problems_and_fit_a_phone(page: Page
     health.routers.add(name="web2@10.0.0.8", kind="HAProxy", problem=problem)
     node.answers["GetHealth"] = lambda request: health if request.with_routers else health_pb2.GetHealthResponse()
     await page.set_viewport_size({"width": 375, "height": 700})
-    async with node.behind_gateway() as port:
+    async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/group")
         states = page.get_by_label("Routers").locator("td p")
         await expect(states).to_have_text(["follows the nodes", problem])
@@ -475,24 +500,126 @@ async def test_routers_are_listed_with_their_problems_and_fit_a_phone(page: Page
         assert box is not None
         assert box["x"] + box["width"] <= 375, "the problem can be read without scrolling sideways"
         assert await page.evaluate("document.documentElement.scrollWidth") == 375
-        await page.goto("about:blank")  # The page polls, and must not connect while the gateway stops.
 
 
-async def test_every_action_sends_requests_that_its_service_accepts(page: Page) -> None:
-    node = _accepting(ScriptedNode(cluster_named("shop", 2)))
-    async with node.behind_gateway() as port:
-        await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop/shop-2:3306")
-        for action in _ACTIONS:
-            await page.get_by_role("button", name=action).click()
-            await page.get_by_label("Reason").fill("test")
+def _with_downtime_action(node: ScriptedNode) -> list[registry_pb2.BeginDowntimeRequest]:
+    """Let every subject offer a downtime, and return the list that gets its requests."""
+    actions, requests = recovery_pb2.ListActionsResponse(), []
+    request = {"method": "primacy.consensus.v1.RegistryService/BeginDowntime", "body": '{"cluster": "shop"}'}
+    actions.actions.add(label="Downtime", request=request, input="duration")
+    node.answers["ListActions"] = lambda _: actions
+    node.answers["BeginDowntime"] = lambda request: requests.append(request) or registry_pb2.BeginDowntimeResponse()
+    return requests
+
+
+async def test_form_survives_an_error_and_a_double_click_sends_one_request(page: Page) -> None:
+    node = ScriptedNode(cluster_named("shop", 2))
+    requests = _with_downtime_action(node)
+    async with _serving(node, page) as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
+        await page.get_by_role("button", name="Downtime …").dblclick()
+        await page.get_by_label("Hours").fill("0.5")
+        await page.get_by_label("Reason").fill("new disks")
+        await page.route("**/BeginDowntime", lambda route: route.abort(), times=1)
+        async with page.expect_request("**/BeginDowntime") as lost:
             await page.keyboard.press("Enter")
-            await expect(page.locator("dialog .result"), action).to_have_text("Done.")
-            await page.keyboard.press("Escape")
-        await page.goto(f"http://127.0.0.1:{port}/#/group")
-        await page.get_by_role("button", name="Switch off").click()
-        await page.get_by_label("Reason").fill("test")
-        await page.keyboard.press("Enter")
+        await expect(page.get_by_role("alert")).to_contain_text("this node does not respond")
+        await expect(page.get_by_label("Hours")).to_have_value("0.5")
+        await expect(page.get_by_label("Reason")).to_have_value("new disks")
+
+        # The second click comes when Close has taken the place of the button.
+        await page.locator("dialog button.primary").click()
         await expect(page.locator("dialog .result")).to_have_text("Done.")
+        await page.get_by_role("button", name="Close").dispatch_event("click", {"detail": 2})
+        assert await page.evaluate("history.state.hasDialog")
+        await page.get_by_role("button", name="Close").click()
+        first_id = json.loads((await lost.value).post_data or "")["request_id"]
+        assert [(sent.request_id, sent.duration.seconds) for sent in requests] == [(first_id, 1_800)]
+
+        await page.get_by_role("button", name="Downtime …").click()
+        await page.get_by_label("Reason").fill("twice")
+        await page.evaluate(
+            "const form = document.querySelector('dialog form'); form.requestSubmit(); form.requestSubmit()"
+        )
+        await expect(page.locator("dialog .result")).to_have_text("Done.")
+    assert [sent.reason for sent in requests] == ["new disks", "twice"]
+
+
+async def test_back_closes_a_dialog_and_a_closed_one_leaves_no_entry_in_the_history(page: Page) -> None:
+    node = ScriptedNode(cluster_named("shop", 2))
+    _with_downtime_action(node)
+    async with _serving(node, page) as port:
+        await page.goto(f"http://127.0.0.1:{port}/")
+        await page.locator(".cluster-row").click()
+        for dismiss in (
+            page.go_back,
+            partial(page.keyboard.press, "Escape"),
+            page.locator("dialog footer button").first.click,
+        ):
+            await page.get_by_role("button", name="Downtime …").click()
+            await expect(page.get_by_label("Reason")).to_be_visible()
+            await dismiss()
+            await expect(page.locator("dialog")).to_be_hidden()
+            await expect(page.locator(".card")).to_have_count(3)
+        await page.go_back()
+        await expect(page.locator(".cluster-row")).to_be_visible()
+
+
+async def test_every_page_accepts_the_name_of_a_cluster_and_a_malformed_address_gets_a_message(page: Page) -> None:
+    texts = {
+        "cluster/%zz": "There is no page at #/cluster/%zz.",
+        "preflight/shop": "Preflightshop",
+        "constructor": "There is no page at #/constructor.",
+        "recoveries/shop": "Recoveries of shop",
+        "cluster": "This address names no cluster.",
+        "recovery/shop": "Recoveries of shop",
+        "audit/shop": "Audit log of shop",
+        "preflight/mall": "There is no cluster mall.",
+        "cluster/SHOP-2": "shop-1:3306",
+        "cluster/shop/db9:3306": "shop has no server db9:3306.",
+    }
+    async with _serving(ScriptedNode(cluster_named("shop", 1)), page) as port:
+        for view, text in texts.items():
+            await page.goto(f"http://127.0.0.1:{port}/#/{view}")
+            await expect(page.locator("main"), view).to_contain_text(text)
+        await page.goto(f"http://127.0.0.1:{port}/#token=%zz%E2%80%8B&/")
+        await expect(page.get_by_role("alert")).to_contain_text("this is no token")
+
+
+async def test_viewer_sees_advice_without_buttons(browser: Browser, tmp_path: Path) -> None:
+    certificate, fleet = Authority(tmp_path).issue("node1"), cluster_named("shop", 1)
+    trust = trust_state({}, bearer_token("vic", "viewer", "of-vic"), bearer_token("olga", "operator", "of-olga"))
+    files = {"tls_cert_file": certificate.cert, "tls_key_file": certificate.key, "tls_ca_file": certificate.ca}
+    node, advice = ScriptedNode(fleet), Advice.of(advised.rejoin(_REPLICA), advised.rebuild(_REPLICA))
+    async with node.behind_gateway(trust, **files) as port:
+        for name, button_count in (("vic", 0), ("olga", 1)):
+            page = await browser.new_page(ignore_https_errors=True)
+            await page.goto(f"https://127.0.0.1:{port}/#token=of-{name}&/")
+            await expect(page.locator(".cluster-row")).to_be_visible()
+            await expect(page.get_by_role("button", name="Discover …")).to_have_count(button_count)
+            node.find(fleet[0], "writes FAIL.", advice)
+            await page.locator(".cluster-row").click()
+            await expect(page.locator(".problems code")).to_have_count(2)
+            await expect(page.locator(".problems button")).to_have_count(button_count)
+            await page.close()
+
+
+@pytest.mark.parametrize("width", [375, 1280])
+async def test_cards_show_the_port_whatever_their_room(page: Page, width: int) -> None:
+    fleet = cluster_named("shop-of-the-south", 1)
+    fleet[0].alias = "main"
+    await page.set_viewport_size({"width": width, "height": 800})
+    async with _serving(ScriptedNode(fleet), page) as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/cluster/{fleet[0].endpoint}")
+        await expect(page.locator(".card b")).to_have_text([server.endpoint for server in fleet])
+        await expect(page.locator(".card .details").first).to_contain_text("main")
+        ends_inside = """(names) => names.map((name) => {
+            const port = new Range();
+            port.selectNode(name.lastChild);
+            const [end, edge] = [port, name.closest('b')].map((box) => box.getBoundingClientRect().right);
+            return name.lastChild.data?.endsWith(':3306') && end <= edge + 1;
+        })"""
+        assert await page.locator(".card .long").evaluate_all(ends_inside) == [True, True]
 
 
 def _succeeding(method: Method) -> Callable[[Any], Any]:
@@ -501,7 +628,7 @@ def _succeeding(method: Method) -> Callable[[Any], Any]:
     def answer(request: Any) -> Any:
         response: Any = method.response()
         if "change" in response.DESCRIPTOR.fields_by_name:
-            response.change.state = 0 if request.validate_only else recovery_pb2.TopologyChange.STATE_SUCCEEDED
+            response.change.recovery_id = request.request_id
         if "plan" in response.DESCRIPTOR.fields_by_name:
             response.plan.successor = "shop-2:3306"
         return response

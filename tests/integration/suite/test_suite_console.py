@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from lab.nodes.command_line import primacy
 from lab.nodes.outcome import source_of, writable
 from lab.nodes.suite import Suite
 from services.shared.runtime.config.nodes import Service
+from tests.support.console import address_of, begin, close, finish, open_page, photograph, select
 from tests.support.http import fetch
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
@@ -31,29 +33,19 @@ async def _drag(page: Page, instance: LabInstance, target: LabInstance) -> None:
     await page.mouse.up()
 
 
-async def _confirm(page: Page, verb: str) -> None:
-    """Give a reason for the plan that is shown, carry it out, and close the dialog."""
-    await expect(page.locator("dialog .steps code").first).to_be_visible(timeout=_WITHIN_MS)
-    await page.get_by_label("Reason").fill("test")
-    await page.get_by_role("button", name=verb).click()
-    await expect(page.locator("dialog .result")).to_have_text("Done.", timeout=_WITHIN_MS)
-    await page.get_by_role("button", name="Close").click()
-
-
 async def test_console_moves_a_replica_switches_over_and_shows_a_failover(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2 r3", semi_sync=True)
     async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite, chromium() as browser:
         await suite.settled(fleet)
-        page = await browser.new_page()
-        await page.goto(f"http://{suite.node(1).node.endpoint(Service.GATEWAY)}/")
+        page = await open_page(browser, address_of(suite.node(1)))
         await page.locator(".cluster-row").click()
 
         await _drag(page, fleet["r3"], fleet["r2"])
-        await _confirm(page, "Move it")
+        await finish(page)
         assert await source_of(fleet["r3"]) == fleet["r2"].endpoint
 
         await page.get_by_role("button", name="Switchover").click()
-        await _confirm(page, "Start the switchover")
+        await finish(page)
         first = await eventually(lambda: _primary(page, fleet.primary), within=10)
         assert await source_of(fleet.primary) == first
 
@@ -63,14 +55,6 @@ async def test_console_moves_a_replica_switches_over_and_shows_a_failover(lab: L
         successor = next(each for each in fleet if each.endpoint == second)
         assert await successor.variable("read_only") == "OFF"
         await expect(page.locator(f"[data-server='{killed.endpoint}'] .details")).to_contain_text("refused")
-
-
-async def _finish(page: Page, verb: str, note: str = "") -> None:
-    """Confirm a dialog, and close it when it is done and shows the note."""
-    await page.get_by_role("button", name=verb).click()
-    await expect(page.locator("dialog .result")).to_have_text("Done.")
-    await expect(page.locator("dialog")).to_contain_text(note)
-    await page.get_by_role("button", name="Close").click()
 
 
 async def test_console_discovers_checks_verifies_and_drains_a_cluster(lab: Lab, tmp_path: Path) -> None:
@@ -88,29 +72,47 @@ async def test_console_discovers_checks_verifies_and_drains_a_cluster(lab: Lab, 
         await page.goto(f"http://{node.endpoint(Service.GATEWAY)}/")
         await page.get_by_role("button", name="Discover …").click()
         await page.get_by_label("Any of its servers").fill(fleet.primary.endpoint)
-        await _finish(page, "Discover it", "Found 3 servers")
+        await finish(page, reason="", note="Found 3 servers")
         await suite.settled(fleet)
         await page.locator(".cluster-row").click()
         await expect(page.locator(".toolbar")).to_contain_text("durability: strict")
 
         await page.get_by_role("button", name="Verify …").click()
-        await _finish(page, "Start the comparison")
+        await finish(page, reason="")
         await expect(page.get_by_text(": equal")).to_have_count(2)
 
-        await page.locator(f"[data-server='{fleet['r2'].endpoint}'] a").click()
-        await page.get_by_role("button", name="Drain …", exact=True).click()
-        await page.get_by_label("Reason").fill("new disks")
-        await _finish(page, "Drain it")
-        await page.get_by_role("button", name="Undrain …").click()
-        await _finish(page, "Undrain it")
-        await expect(page.get_by_role("button", name="Undrain …")).to_have_count(0)
+        await select(page, fleet["r2"])
+        await begin(page, "Drain", "aside")
+        await finish(page, "DISK_FULL  since `Monday`")
+        drained_row = page.get_by_label("Servers").locator("tr", has_text=fleet["r2"].endpoint)
+        await expect(drained_row).to_contain_text(re.compile(r"drainedDISK_FULL  since `Monday` · by .+ until "))
+        await expect(page.get_by_role("button", name="Undrain …")).to_be_visible()
+        await expect(page.locator("aside").get_by_role("button", name="owntime")).to_have_count(0)
+        await photograph(page, "Drained")
+        await begin(page, "Undrain", "aside")
+        await finish(page, reason="")
+        await expect(drained_row).not_to_contain_text("drained")
+
+        await begin(page, "Downtime", "aside")
+        await finish(page, "new disks")
+        await expect(drained_row).to_contain_text(re.compile(r"in downtimenew disks · by .+ · until "))
+        await begin(page, "End downtime", "aside")
+        await finish(page)
+        await expect(drained_row).not_to_contain_text("downtime")
+
+        await fleet["r1"].execute("STOP REPLICA")
+        await expect(page.get_by_text("IO stopped, SQL stopped")).to_be_visible()
+        refused = await primacy("switchover", "--to", fleet["r1"].endpoint, "--plan", "--nodes", str(node))
+        assert refused.code == 1, refused
 
         await page.get_by_role("link", name="Preflight").click()
         await expect(page.get_by_label("Failed checks")).to_contain_text("sync_binlog")
 
         await page.get_by_role("link", name="Audit").click()
-        await page.get_by_role("searchbox").fill("new disks")
-        await expect(page.locator("tbody tr").first).to_contain_text("Drain")
+        await expect(page.locator("tbody tr").first).to_contain_text(re.compile("Dry run: start switchover.* refused"))
+        await photograph(page, "Audit")
+        await page.get_by_role("searchbox").fill("disk_full")
+        await expect(page.locator("tbody tr").first).to_contain_text(re.compile("Drain.*DISK_FULL  since `Monday`"))
 
         await page.get_by_role("link", name="Group").click()
         await expect(page.get_by_label("Policies")).to_contain_text("durability: strict")
@@ -131,8 +133,8 @@ async def test_dialog_that_was_opened_before_a_failover_does_not_depose_the_new_
 
         fleet.primary.kill()
         successor = await eventually(lambda: _primary(page, fleet.primary), within=30, message=suite.logs)
-        await page.get_by_role("button", name="Force the failover").click()
-        await expect(page.locator("dialog .result")).to_contain_text("the primary has changed", timeout=_WITHIN_MS)
+        await page.locator("dialog button.primary").click()
+        await expect(page.get_by_role("alert")).to_contain_text("Not possible", timeout=_WITHIN_MS)
 
         with pytest.raises(grpc.aio.AioRpcError, match="is not the primary of its cluster"):
             await node.recovery.StartFailover(recovery_pb2.StartFailoverRequest(cluster=fleet.primary.endpoint))
@@ -167,12 +169,13 @@ async def test_blocked_failover_is_critical_on_every_screen_and_is_unblocked_on_
         await _all_screens_show("healthy", suite, overview)
         await phone.locator(".cluster-row").click()
         await expect(phone.locator(".if-died h2")).to_have_text("A failover now can lose data")
-        await expect(phone.locator(".possible-loss")).not_to_contain_text("loss: none")
+        await expect(phone.locator(".if-died .consequence")).not_to_contain_text("loss: none")
 
         await phone.get_by_role("button", name="Failover …").click()
-        for selector in (".possible-loss b", "#reason", "button.primary"):
+        for selector in (".consequence.good", "#reason", "button.primary"):
             await expect(phone.locator(f"dialog {selector}")).to_be_in_viewport(ratio=1)
-        await phone.get_by_role("button", name="Cancel").click()
+        await photograph(phone, "Failover on a phone")
+        await close(phone)
 
         fleet.primary.kill()
         await expect(phone.locator(".past .mark.good")).to_be_visible()
@@ -184,10 +187,7 @@ async def test_blocked_failover_is_critical_on_every_screen_and_is_unblocked_on_
         await expect(overview.locator(".cluster-row.critical .count")).to_have_text("1")
 
         await phone.get_by_role("button", name="Acknowledge the recovery").first.click()
-        await phone.get_by_label("Reason").fill("test")
-        await phone.get_by_role("button", name="Acknowledge", exact=True).click()
-        await expect(phone.locator("dialog .result")).to_have_text("Done.")
-        await phone.get_by_role("button", name="Close").click()
+        await finish(phone)
         survivors = [replica for replica in fleet.replicas if replica is not successor]
         await eventually(lambda: writable(survivors), within=30, message=suite.logs)
 

@@ -2,7 +2,7 @@
 
 const TOKEN = 'primacy-token';
 
-/** A call that was refused or failed; `reason` is for programs, `message` for people. */
+/** A call that was refused or failed; `reason` is for programs, `message` for people. The status 0 means no response. */
 export class CallError extends Error {
   constructor(status, answer) {
     super(answer?.message || `the gateway answered with HTTP status ${status}`);
@@ -11,12 +11,13 @@ export class CallError extends Error {
   }
 }
 
-/** Take a bearer token out of the address, `#token=…&/`, where it gets into no log; keep it for this tab. */
+/** Take a bearer token out of the address, `#token=…&/`, where it gets into no log; keep it for this tab. Return whether there was one. */
 export function takeToken() {
-  const found = /^#token=([^&]+)&?(.*)$/.exec(location.hash);
-  if (!found) return;
-  keepToken(decodeURIComponent(found[1]));
-  history.replaceState(null, '', `#${found[2]}`);
+  const [, token, view] = /^#(token=[^&]+)&?(.*)$/.exec(location.hash) ?? [];
+  if (!token) return false;
+  keepToken(new URLSearchParams(token).get('token'));
+  history.replaceState(null, '', `#${view}`);
+  return true;
 }
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
@@ -32,8 +33,11 @@ export function sameViewAt(url) {
 
 async function send(path, options) {
   const token = sessionStorage.getItem(TOKEN);
+  if (/[^ -~]/.test(token ?? '')) throw new CallError(401, { message: 'this is no token: it has a character that tokens never have. Copy it again' });
   const headers = { 'content-type': 'application/json', ...(token ? { authorization: `Bearer ${token}` } : {}) };
-  const response = await fetch(path, { ...options, headers });
+  const response = await fetch(path, { ...options, headers }).catch(() => {
+    throw new CallError(0, { message: 'this node does not respond' });
+  });
   if (response.ok) return response;
   throw new CallError(response.status, await response.json().catch(() => null));
 }
@@ -51,10 +55,10 @@ const PACKAGES = {
   RegistryService: 'consensus',
 };
 
-const pathOf = (method) => {
-  const [service] = method.split('/');
-  return `/primacy.${PACKAGES[service]}.v1.${method}`;
-};
+/** Return the name of a method as advice and actions have it: `primacy.discovery.v1.DiscoveryService/Discover`. */
+export const fullName = (method) => (method.startsWith('primacy.') ? method : `primacy.${PACKAGES[method.split('/')[0]]}.v1.${method}`);
+
+const pathOf = (method) => `/${fullName(method)}`;
 
 /** Return the response to a call such as `DiscoveryService/GetCluster`. */
 export async function call(method, request = {}, signal = undefined) {

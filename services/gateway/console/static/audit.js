@@ -3,12 +3,15 @@
 import { call } from './api.js';
 import { h } from './dom.js';
 import { clusterId, get, shorten, summary } from './fleet.js';
-import { dayText, href, mark, table, timeText } from './show.js';
+import { dayText, href, mark, table, timeText, unknownCluster } from './show.js';
 import { answerTo, update } from './updates.js';
 
 const PAGE_SIZE = 100;
 const REFRESH_MS = 5_000;
-const HIDDEN_FIELDS = ['request_id', 'owner', 'etag', 'cluster', 'cluster_id', 'validate_only', 'update_mask', 'digest'];
+const HIDDEN_FIELDS = ['request_id', 'owner', 'etag', 'cluster', 'cluster_id', 'validate_only', 'update_mask', 'digest', 'confirmed'];
+/** The value of such a field repeats the name of its type: DURABILITY_STRICT. Any other text is shown as it was sent. */
+const ENUM_FIELDS = ['kind', 'rule', 'mode', 'loss_rule', 'without_observers', 'durability'];
+const SERVER_FIELDS = ['instance', 'source', 'successor'];
 /** These only modify a call, so `false` says nothing; unlike `read_only`. */
 const UNSET_FLAG = /^(force|cancel|skip_|accept_|allow_|choose_)/;
 
@@ -19,20 +22,24 @@ function show(wanted) {
   update();
 }
 
-export function auditView() {
+/** Return the calls for the whole fleet, or those about the cluster with this name. */
+export function auditView(name) {
+  const id = clusterId(name);
+  if (name && !id) return unknownCluster(name);
   const version = JSON.stringify(search) + Math.floor(Date.now() / REFRESH_MS);
   const { value, error } = answerTo('audit', version, () => call('AuditService/ListAuditRecords', { ...search, page_size: PAGE_SIZE }));
-  const days = Map.groupBy(value?.records ?? [], ({ startTime }) => dayText(Date.parse(startTime)));
+  const shown = (value?.records ?? []).filter((record) => !id || clusterOf(record) === id);
+  const days = Map.groupBy(shown, ({ startTime }) => dayText(Date.parse(startTime)));
   return [
     h(
       'div',
       { class: 'toolbar' },
-      h('h1', null, 'Audit log'),
+      h('h1', null, id ? `Audit log of ${summary(id).alias}` : 'Audit log'),
       h('input', { id: 'search', type: 'search', placeholder: 'Server, cluster or reason', 'aria-label': 'Search the arguments of calls', value: search.text, oninput: (event) => show({ text: event.target.value }) }),
     ),
     error && h('p', { class: 'notice critical' }, error.message),
     [...days].map(([day, records]) => h('section', { key: day }, h('h2', null, day), table(`Calls of ${day}`, ['Time', 'Who', 'Action', 'Cluster', 'Result', 'Details'], records.map(cells)))),
-    value && !days.size && h('p', { class: 'empty' }, search.text ? 'No call on this page matches.' : 'No call was recorded yet.'),
+    value && !days.size && h('p', { class: 'empty' }, search.text || id ? 'No call on this page matches.' : 'No call was recorded yet.'),
     h(
       'div',
       { class: 'menu' },
@@ -42,19 +49,31 @@ export function auditView() {
   ];
 }
 
-function cells({ startTime, caller, claimedName, method, status, reason, problem, recoveryId, arguments: json }) {
+const namedCluster = (request) => findField(request, 'cluster') ?? findField(request, 'cluster_id');
+
+function clusterOf({ recoveryId, arguments: json }) {
+  const request = parseRequest(json);
+  return clusterId(namedCluster(request) ?? findField(request, 'instance')) ?? get('recovery', recoveryId ?? request.recovery_id)?.cluster;
+}
+
+function result({ status, reason }) {
+  if (status !== 'OK') return [mark('critical', ''), ` ${(reason || status).replaceAll('_', ' ').toLowerCase()}`];
+  return reason ? [mark('warning', ''), ' refused'] : [mark('good', ''), ' ok'];
+}
+
+function cells(record) {
+  const { startTime, caller, claimedName, method, problem, recoveryId, changes = [], arguments: json } = record;
   const request = parseRequest(json);
   const words = method.split('/').at(-1).replace(/(?<=[a-z])[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
   const action = request.validate_only ? `Dry run: ${words.toLowerCase()}` : words;
-  const cluster = findField(request, 'cluster') ?? findField(request, 'cluster_id');
-  const id = clusterId(cluster ?? findField(request, 'instance')) ?? get('recovery', recoveryId)?.cluster;
+  const id = clusterOf(record);
   return [
     timeText(Date.parse(startTime)),
     caller || `${claimedName ?? 'unknown'} (not authenticated)`,
     recoveryId && !request.validate_only ? h('a', { href: href('recovery', recoveryId) }, action) : action,
-    id ? h('a', { href: href('cluster', id) }, shorten(summary(id).alias)) : cluster,
-    status === 'OK' ? [mark('good', ''), ' ok'] : [mark('critical', ''), ` ${(reason || status).replaceAll('_', ' ').toLowerCase()}`],
-    [h('p', null, details(request).join(' · ')), problem && h('p', { class: 'error' }, problem)],
+    id ? h('a', { href: href('cluster', id) }, shorten(summary(id).alias)) : namedCluster(request),
+    result(record),
+    [h('p', { class: 'typed' }, details(request).join(' · ')), changes.map((text) => h('p', { class: 'typed' }, text)), problem && h('p', { class: 'error' }, problem)],
   ];
 }
 
@@ -81,8 +100,6 @@ function details(value, name = '') {
   if (typeof value === 'object') return Object.entries(value).flatMap(([field, inner]) => details(inner, field));
   const label = name.replaceAll('_', ' ');
   if (typeof value === 'boolean') return value ? [label] : UNSET_FLAG.test(name) ? [] : [`${label}: no`];
-  // The value of an enum repeats the name of its type, which is usually that of the field: DURABILITY_STRICT.
-  const isEnum = /^[A-Z]+(_[A-Z]+)+$/.test(value);
-  const text = isEnum ? value.split(`${name.toUpperCase()}_`).at(-1).replaceAll('_', ' ').toLowerCase() : shorten(String(value));
-  return [`${label}: ${text}`];
+  if (ENUM_FIELDS.includes(name)) return [`${label}: ${String(value).split(`${name.toUpperCase()}_`).at(-1).replaceAll('_', ' ').toLowerCase()}`];
+  return [`${label}: ${SERVER_FIELDS.includes(name) ? shorten(value) : value}`];
 }

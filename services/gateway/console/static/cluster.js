@@ -1,16 +1,17 @@
 /** One cluster: its servers and its replication tree, live, what is wrong with it, and what a failover would do now. */
 
-import { beginDowntime, detach, drain, endDowntime, failover, reattach, rejoin, relocate, setReadOnly, showPlan, startReplication, stopReplication, switchover, undrain, verify } from './actions.js';
+import { actionControls, mayCall } from './actions.js';
 import { adviceView } from './advice.js';
 import { call } from './api.js';
+import { openDialog } from './dialog.js';
 import { h } from './dom.js';
-import { all, asWords, capitalised, clusterId, conditionOf, finalAttempts, fleet, get, isReplica, isRoutine, serversOf, serverState, shorten, summary } from './fleet.js';
+import { absencesOf, all, asWords, capitalised, clusterId, conditionOf, endpointOf, finalAttempts, fleet, get, isReplica, isRoutine, serversOf, serverState, shorten, summary } from './fleet.js';
 import { metConditions, problem, story, unmetConditions } from './health.js';
-import { lossNotice } from './plan.js';
+import { consequence } from './plan.js';
 import { policyFields } from './policy.js';
 import { recoveryLine } from './recoveries.js';
 import { roleOf, serverTable } from './servers.js';
-import { ago, duration, facts, href, longName, mark, plural, prose, span, STATES, unbroken } from './show.js';
+import { absenceText, ago, duration, facts, href, longName, mark, plural, prose, span, STATES, unbroken, unknownCluster } from './show.js';
 import { timeline } from './timeline.js';
 import { layout } from './tree.js';
 import { answerTo, update } from './updates.js';
@@ -18,6 +19,7 @@ import { answerTo, update } from './updates.js';
 const RECENT = 5;
 const MAX_ADVISED = 100;
 const MAX_ROUTERS = 3;
+const FIGURES_MS = 3_000;
 const DRAG_FROM = 6;
 const COLOURS = 6;
 /** Size of the font, in pixels, for which the picture was drawn. */
@@ -27,11 +29,13 @@ const unfolded = new Set();
 /** The replica that is being dragged: `{name, x, y, dx, dy, over}`. */
 let drag = null;
 
-export function clusterView(name, selected) {
+export function clusterView(name, serverName) {
   const id = clusterId(name);
-  if (!id) return h('p', { class: 'empty' }, fleet.caller ? `There is no cluster ${name}.` : 'Connecting …');
+  if (!id) return unknownCluster(name);
   const cluster = summary(id);
   const servers = new Map(serversOf(id).map((each) => [each, get('server', each)]));
+  const selected = serverName && servers.has(endpointOf(serverName)) ? endpointOf(serverName) : undefined;
+  const { routers, transactionsBehind } = currentFigures(id);
   const recoveries = finalAttempts(all('recovery').filter(([, each]) => each.cluster === id)).filter(([, each]) => !isRoutine(each));
   return [
     h(
@@ -43,21 +47,26 @@ export function clusterView(name, selected) {
         'div',
         { class: 'actions' },
         h('a', { class: 'button', href: href('preflight', id) }, 'Preflight'),
-        h('button', { type: 'button', onclick: () => verify({ cluster: id }, cluster.alias) }, 'Verify …'),
-        h('button', { type: 'button', onclick: () => switchover(id, cluster.alias) }, 'Switchover …'),
-        h('button', { type: 'button', onclick: () => failover(id, cluster.alias) }, 'Failover …'),
+        actionControls({ cluster: id }, cluster.alias),
       ),
     ),
+    serverName && !selected && servers.size > 0 && h('p', { class: 'notice' }, `${cluster.alias} has no server ${serverName}.`),
     cluster.running && h('a', { class: 'notice working', href: href('recovery', cluster.running) }, h('b', null, cluster.remark), ' is running. ', h('span', { class: 'go' }, 'Watch the steps')),
     promotionNotice(cluster.health),
     h('section', { class: 'problems', 'aria-label': 'State' }, problems(cluster)),
     h(
       'div',
       { class: selected ? 'with-panel' : '' },
-      h('div', { class: 'main' }, serverTable(id, cluster, servers), tree(id, servers, cluster, selected), timeline(id, cluster.primary, recoveries), h('div', { class: 'beside' }, rehearsal(cluster), verifications(cluster.health), agents(cluster.health), past(recoveries), h('section', null, conditions(cluster.health), findings(id, servers)))),
-      selected && servers.has(selected) && panel(id, cluster, selected, servers),
+      h('div', { class: 'main' }, serverTable(id, cluster, servers, transactionsBehind), tree(id, servers, cluster, selected, routersOf(id, routers)), timeline(id, cluster.primary, recoveries), h('div', { class: 'beside' }, rehearsal(cluster), verifications(cluster.health), agents(cluster.health), past(recoveries), h('section', null, conditions(cluster.health), findings(id, servers)))),
+      selected && panel(id, selected, servers),
     ),
   ];
+}
+
+/** Return the routers, and the figures that change too often for the feed. */
+function currentFigures(id) {
+  const ask = () => call('HealthService/GetHealth', { cluster: id, view: 'HEALTH_VIEW_BASIC', with_routers: true, with_transactions_behind: true });
+  return answerTo(`figures ${id}`, Math.floor(Date.now() / FIGURES_MS), ask).value ?? {};
 }
 
 function subtitle(cluster, id) {
@@ -68,7 +77,7 @@ function subtitle(cluster, id) {
 
 /** Return the durability that the policy demands. If it is not in force, the summary of the cluster states that. */
 function durability(id) {
-  const policy = answerTo(`policy ${id}`, Math.floor(Date.now() / 5_000), () => call('RecoveryService/GetPolicy', { cluster: id })).value?.effective;
+  const policy = answerTo(`policy ${id}`, `${fleet.registryRevision} ${Math.floor(Date.now() / 5_000)}`, () => call('RecoveryService/GetPolicy', { cluster: id })).value?.effective;
   if (!policy) return '';
   const { durability: level = 'not managed', 'degrade after': degradeAfter } = Object.fromEntries(policyFields(policy));
   return ` · durability: ${level}${duration(policy.degradeAfter) ? `, degrades after ${degradeAfter}` : ''}`;
@@ -77,8 +86,14 @@ function durability(id) {
 /** Return the last promotion, for a day. A recent one is the first thing that a reader needs to know. */
 function promotionNotice(health) {
   const { story: { earlier, nothingLost } = {}, lastPromotion: promotion } = health ?? {};
-  const link = promotion && href('recovery', promotion.recoveryId);
-  return earlier && h('a', { class: nothingLost ? 'notice promotion' : 'notice promotion lossy', href: link }, h('b', null, prose(capitalised(earlier))), link && [' ', h('span', { class: 'go' }, 'See the steps')]);
+  if (!earlier) return null;
+  const id = promotion?.recoveryId;
+  return h(
+    'div',
+    { class: nothingLost ? 'notice promotion' : 'notice promotion lossy' },
+    h('p', null, h('b', null, prose(capitalised(earlier))), id && [' ', h('a', { href: href('recovery', id) }, 'See the steps')]),
+    get('recovery', id) && actionControls({ recovery_id: id }, 'the last promotion'),
+  );
 }
 
 function problems({ health, state }) {
@@ -110,12 +125,10 @@ function findings(id, servers) {
   return rows.length > 0 && h('details', { key: 'findings', class: 'findings' }, h('summary', null, `All findings and advice: ${rows.length}`), rows.map(entry));
 }
 
-function tree(id, servers, cluster, selected) {
-  const stateOf = (name) => serverState(servers.get(name), get('findings', name));
-  const kindOf = (name) => (name === selected || drag ? '' : stateOf(name) === 'good' ? 'good' : details(servers.get(name)));
+function tree(id, servers, cluster, selected, routers) {
+  const kindOf = (name) => (name === selected || drag ? '' : serverState(name) === 'good' ? 'good' : details(name));
   const room = document.querySelector('.main')?.clientWidth || Math.max(0, Math.min(innerWidth - 32, 1_200));
   const scale = parseFloat(getComputedStyle(document.documentElement).fontSize) / DESIGNED_AT;
-  const routers = routersOf(id);
   const picture = layout(servers, cluster.primary, [...routers.keys()], room, scale, kindOf, unfolded);
   const colours = dataCenters(servers);
   return h(
@@ -133,7 +146,7 @@ function tree(id, servers, cluster, selected) {
         'ul',
         null,
         picture.routers.map((node) => routerCard(node, routers.get(node.name))),
-        picture.nodes.map((node) => (node.folded ? foldedCard(node, servers, stateOf) : card(id, node, servers, cluster, stateOf(node.name), colours, selected))),
+        picture.nodes.map((node) => (node.folded ? foldedCard(node) : card(id, node, servers, cluster, serverState(node.name), colours, selected))),
       ),
     ),
     colours.size > 1 && h('p', { class: 'legend' }, [...colours].map(([name, colour]) => h('span', { key: name, class: `dc dc${colour}` }, name))),
@@ -141,8 +154,7 @@ function tree(id, servers, cluster, selected) {
 }
 
 /** Return the routers of a cluster by name, those with a problem first. The last entry may stand for many. */
-function routersOf(id) {
-  const listed = answerTo(`routers ${id}`, Math.floor(Date.now() / 5_000), () => call('HealthService/GetHealth', { cluster: id, with_routers: true })).value?.routers ?? [];
+function routersOf(id, listed = []) {
   const routers = listed.filter(({ clusterIds }) => clusterIds?.includes(id)).sort((first, second) => Boolean(second.problem) - Boolean(first.problem));
   if (routers.length > MAX_ROUTERS) {
     const rest = routers.splice(MAX_ROUTERS - 1);
@@ -169,10 +181,10 @@ function dataCenters(servers) {
   return new Map(names.map((name, index) => [name, index % COLOURS]));
 }
 
-function foldedCard(node, servers, stateOf) {
+function foldedCard(node) {
   const [first] = node.folded;
-  const state = stateOf(first);
-  const text = state === 'good' ? 'no findings' : details(servers.get(first));
+  const state = serverState(first);
+  const text = state === 'good' ? 'no findings' : details(first);
   return h(
     'li',
     { key: node.name, class: 'card folded', style: place(node) },
@@ -190,6 +202,7 @@ const place = (node) => ({ transform: `translate(${node.x}px, ${node.y}px)`, wid
 function card(id, node, servers, cluster, state, colours, selected) {
   const { name } = node;
   const server = servers.get(name);
+  const text = [server.alias, details(name)].filter(Boolean).join(' · ');
   const isDragged = drag?.name === name && drag.moves;
   const isForbidden = drag?.moves && !isDragged && isBelow(name, drag.name, servers);
   const classes = ['card', state, name === cluster.primary && 'is-primary', name === selected && 'selected', isDragged && 'dragged', isForbidden && 'forbidden', drag?.over === name && !isForbidden && 'target'];
@@ -202,17 +215,19 @@ function card(id, node, servers, cluster, state, colours, selected) {
       { href: href('cluster', id, ...(name === selected ? [] : [name])), draggable: 'false', 'aria-current': name === selected && 'true', onpointerdown: (event) => grab(event, name, server), onclick: afterDrag },
       server.dataCenter && h('i', { class: `dc dc${colours.get(server.dataCenter)}`, title: server.dataCenter }),
       mark(state, state === 'good' ? 'no findings' : undefined),
-      h('b', null, longName(server.alias || name)),
+      h('b', null, longName(name)),
       h('span', { class: 'role' }, roleOf(name, server, cluster)),
-      h('span', { class: 'details', title: details(server) }, details(server)),
+      h('span', { class: 'details', title: text }, text),
       server.sources?.map((source) => h('span', { key: source.at, class: 'unseen' }, `replicates from ${source.at}`)),
     ),
   );
 }
 
-function details(server) {
+function details(name) {
+  const server = get('server', name);
+  const [absence] = absencesOf(name);
+  if (absence) return [`${absence.kind}: ${absence.reason || absence.by}`, server.down].filter(Boolean).join(' · ');
   if (server.down) return server.down;
-  if (server.downtime) return `downtime: ${server.downtime.reason || server.downtime.by}`;
   const [source] = server.sources ?? [];
   if (source?.stopped) return source.io === 'on' ? 'SQL thread stopped' : source.stopped;
   return [
@@ -239,12 +254,14 @@ function isBelow(name, other, servers) {
   return false;
 }
 
+const move = (instance, source) => ({ method: 'TopologyService/Relocate', body: JSON.stringify({ instance, source }) });
+
 /** Begin to drag a replica onto its new source. Fingers scroll: they have the menu of the server. */
 function grab(event, name, server) {
-  if (event.button !== 0 || event.pointerType === 'touch' || !isReplica(server)) return;
+  if (event.button !== 0 || event.pointerType === 'touch' || !isReplica(server) || !mayCall(move(name))) return;
   const from = { x: event.pageX, y: event.pageY };
   drag = { name, dx: 0, dy: 0, moves: false, over: null };
-  const move = (now) => {
+  const follow = (now) => {
     drag.dx = now.pageX - from.x;
     drag.dy = now.pageY - from.y;
     drag.moves ||= Math.hypot(drag.dx, drag.dy) > DRAG_FROM;
@@ -260,10 +277,10 @@ function grab(event, name, server) {
       drag = null;
       update();
     });
-    if (last.type === 'pointerup' && moves && over && over !== server.sources[0].at) relocate(name, over);
+    if (last.type === 'pointerup' && moves && over && over !== server.sources[0].at) openDialog({ label: 'Move', title: `Move ${name} below ${over}`, request: move(name, over) });
   };
   const ending = new AbortController();
-  addEventListener('pointermove', move, { signal: ending.signal });
+  addEventListener('pointermove', follow, { signal: ending.signal });
   addEventListener('pointerup', end, { signal: ending.signal });
   addEventListener('pointercancel', end, { signal: ending.signal });
   addEventListener('keydown', (key) => key.key === 'Escape' && end(key), { signal: ending.signal });
@@ -280,16 +297,17 @@ const version = (servers) =>
 /** Return the result of the last dry run of a failover. It is the only statement of this page about the loss. */
 function rehearsal({ health, primary, running, loss: outlook }) {
   if (!primary || running) return null;
-  const { successor, loss } = health?.rehearsal ?? {};
+  const { successor, loss, proof, isLossless } = health?.rehearsal ?? {};
+  const showPlan = () => openDialog({ title: `Plan of a failover of ${primary}`, request: { method: 'RecoveryService/Plan', body: JSON.stringify({ instance: primary }) } });
   const isReady = conditionOf(health, 'failover_ready').status === 'true';
   return h(
     'section',
     { class: 'if-died' },
     h('h2', null, `A failover now ${outlook.word}`),
     successor && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, unbroken(shorten(successor))), ' would take over.'),
-    lossNotice(loss),
+    loss && consequence(isLossless ? 'good' : 'warning', `Possible loss: ${loss}`, capitalised(proof)),
     lastPromotion(health),
-    h('button', { type: 'button', onclick: () => showPlan(primary) }, 'Show the plan …'),
+    h('button', { type: 'button', onclick: showPlan }, 'Show the plan …'),
   );
 }
 
@@ -342,8 +360,7 @@ function agents(health) {
 const past = (recoveries) =>
   recoveries.length > 0 && h('section', { class: 'past' }, h('h2', null, 'Recoveries'), h('ul', { class: 'line' }, recoveries.slice(0, RECENT).map((each) => recoveryLine(each, true))));
 
-function panel(id, cluster, name, servers) {
-  const server = servers.get(name);
+function panel(id, name, servers) {
   const age = Math.floor(Date.now() / 5_000);
   const { value } = answerTo(`server ${name}`, age, () => call('DiscoveryService/GetInstance', { instance: name }));
   const events = answerTo(`history ${name}`, version(servers), () => call('DiscoveryService/ListHistory', { instance: name, page_size: 10 })).value?.events;
@@ -352,7 +369,8 @@ function panel(id, cluster, name, servers) {
     { class: 'panel', 'aria-label': name },
     h('a', { class: 'close', href: href('cluster', id), 'aria-label': 'Close' }, '×'),
     h('h2', null, name),
-    h('div', { class: 'menu' }, menu(id, cluster, name, server, servers)),
+    h('div', { class: 'menu' }, actionControls({ instance: name }, name)),
+    facts(...absencesOf(name).map((absence) => [capitalised(absence.kind), h('span', { class: 'typed' }, absenceText(absence))])),
     value?.instance && factsOf(value.instance),
     events?.length > 0 && [
       h('h3', null, 'History'),
@@ -360,37 +378,6 @@ function panel(id, cluster, name, servers) {
     ],
   );
 }
-
-function menu(id, cluster, name, server, servers) {
-  const isPrimary = name === cluster.primary;
-  const button = (text, work) => h('button', { key: text, type: 'button', onclick: work }, text);
-  const source = server.sources?.[0];
-  return [
-    !isPrimary && isReplica(server) && button('Make it the primary …', () => switchover(id, cluster.alias, name)),
-    !isPrimary && !isReplica(server) && button('Rejoin …', () => rejoin(name)),
-    isReplica(server) && moveMenu(name, servers),
-    source && (source.stopped ? button('Start replication …', () => startReplication(name)) : button('Stop replication …', () => stopReplication(name))),
-    source && button('Detach …', () => detach(name)),
-    !isPrimary && (!source || source.stopped) && button('Attach …', () => reattach(name)),
-    button(server.readOnly ? 'Make writable …' : 'Make read-only …', () => setReadOnly(name, !server.readOnly)),
-    cluster.health?.drained?.includes(name) && button('Undrain …', () => undrain(name)),
-    button('Drain …', () => drain(name)),
-    server.downtime ? button('End downtime …', () => endDowntime(name)) : button('Downtime …', () => beginDowntime(name)),
-  ];
-}
-
-/** The same as dragging, for keyboards, fingers and screen readers. */
-const moveMenu = (name, servers) =>
-  h(
-    'select',
-    { key: 'move', 'aria-label': `Move ${name} below another server`, onchange: (event) => {
-      const target = event.target.value;
-      event.target.selectedIndex = 0;
-      if (target) relocate(name, target);
-    } },
-    h('option', { value: '' }, 'Move below …'),
-    [...servers.keys()].filter((each) => !isBelow(each, name, servers) && each !== servers.get(name).sources[0].at).map((each) => h('option', { key: each, value: each }, shorten(each))),
-  );
 
 function factsOf(instance) {
   const { settings = {}, semiSync = {}, reading = {}, channels = [] } = instance;

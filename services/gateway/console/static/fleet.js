@@ -6,9 +6,15 @@ export const fleet = {
   peers: [],
   /** URL of a trace, with `{trace_id}`. */
   trace_url: '',
+  /** The methods that change something, by full name: `{fields, isAllowed}`. */
+  methods: {},
   group: {},
+  /** Changes with every policy and setting. */
+  registryRevision: 0,
   verdict: { state: 'unknown' },
   starting: null,
+  /** The report on the last 30 days. */
+  report: null,
   /** By kind: `server`, `cluster`, `findings`, `primary`, `health`, `recovery`, `blocker`, `silent`. */
   values: new Map(),
 };
@@ -89,7 +95,19 @@ export const byName = new Intl.Collator('en', { numeric: true }).compare;
 /** Return the id of a cluster by its id, its alias or a member. */
 export function clusterId(name) {
   if (get('cluster', name) || get('health', name)) return name;
-  return all('cluster').find(([, cluster]) => cluster.alias === name)?.[0] ?? get('server', name)?.cluster;
+  if (!name) return undefined;
+  const named = all('health').find(([, health]) => health.name === name) ?? all('cluster').find(([, cluster]) => cluster.alias === name);
+  return named?.[0] ?? get('server', endpointOf(name))?.cluster;
+}
+
+/** Return a server as it is listed: host names ignore case, and the port 3306 may be left out. */
+export const endpointOf = (name) => (get('server', name) ? name : name.toLowerCase() + (/:\d+$/.test(name) ? '' : ':3306'));
+
+/** Return why a server is out of service, as `{kind, by, reason, until}`: it is drained, or in downtime. */
+export function absencesOf(name) {
+  const server = get('server', name);
+  const drain = get('health', server?.cluster)?.drained?.[name];
+  return [drain && { kind: 'drained', ...drain }, server?.downtime && { kind: 'downtime', ...server.downtime }].filter(Boolean);
 }
 
 const hostOf = (endpoint) => endpoint.replace(/:\d+$/, '');
@@ -115,9 +133,10 @@ export const shorten = (text) =>
 export const isReplica = (server) => Boolean(server?.sources?.length);
 
 /** Return the state of a server: what its shape and colour show. */
-export function serverState(server, findings = []) {
+export function serverState(name) {
+  const [server, findings = []] = [get('server', name), get('findings', name)];
   if (!server) return 'unknown';
-  if (server.downtime) return 'paused';
+  if (absencesOf(name).length) return 'paused';
   if (server.down) return findings.some((each) => each.severity === 'critical' && !each.quiet) ? 'critical' : 'warning';
   const state = worst(findings);
   if (state !== 'good') return state;
@@ -162,8 +181,8 @@ function summarise(id) {
     remark: running ? sentence(running[1]) : health?.cause || accepted ? capitalised([health.story?.now, health.story?.why?.[0]].join(' ').trim()) : undefined,
     liveReplicas: replicas.filter(([, server]) => !server.down && (isReplica(server) || server.groupRole)).length,
     down: replicas.filter(([, server]) => server.down).length,
-    replicas: replicas.map(([name, server]) => serverState(server, get('findings', name))),
-    lag: lagOf(replicas.map(([, server]) => server)),
+    replicas: replicas.map(([name]) => serverState(name)),
+    lag: lagOf(replicas.filter(([name]) => !absencesOf(name).length).map(([, server]) => server)),
     loss: outlook(health),
     text: [cluster.alias, cluster.domain, id, ...servers.flatMap(([name, each]) => words(name, each))].join(' ').toLowerCase(),
   };
@@ -174,7 +193,7 @@ const words = (name, server) =>
 
 /** Return the largest lag in seconds beyond a configured delay; null = one of them is not known. */
 function lagOf(replicas) {
-  const lags = replicas.filter((each) => !each.down && !each.downtime).flatMap((each) => each.sources ?? []);
+  const lags = replicas.filter((each) => !each.down).flatMap((each) => each.sources ?? []);
   if (lags.some((source) => source.lag === undefined)) return null;
   return Math.max(0, ...lags.map((source) => source.excessLag ?? 0));
 }
@@ -187,7 +206,7 @@ function outlook(health) {
   if (ready.status === 'false') return { word: NOT_READY[ready.reason] ?? `is not ready: ${ready.reason?.replaceAll('-', ' ')}`, good: Boolean(ready.accepted) };
   if (ready.status !== 'true') return { word: 'is not known to work', good: false };
   if (!health.rehearsal) return { word: 'has had no dry run', good: true };
-  const isLossless = health.rehearsal.loss?.state === 'STATE_PROVEN_NONE';
+  const { isLossless } = health.rehearsal;
   return { word: isLossless ? 'loses nothing' : 'can lose data', good: isLossless };
 }
 

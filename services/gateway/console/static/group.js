@@ -1,6 +1,6 @@
 /** The nodes of primacy: their roles and contact, routers, policies, and the global off switch. */
 
-import { switchRecoveries } from './actions.js';
+import { fleetButton } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
 import { asWords, fleet, summary } from './fleet.js';
@@ -14,8 +14,9 @@ const SILENT_MS = 1_000;
 export function groupView() {
   const now = Math.floor(Date.now() / 2_000);
   const status = answerTo('group', now, () => call('GroupService/GetStatus'));
-  const policies = answerTo('policies', Math.floor(now / 5), () => call('RegistryService/ListPolicies', { page_size: 200 }));
-  const settings = answerTo('settings', Math.floor(now / 5), () => call('RegistryService/ListSettings', { page_size: 200 }));
+  const version = `${fleet.registryRevision} ${Math.floor(now / 5)}`;
+  const policies = answerTo('policies', version, () => call('RegistryService/ListPolicies', { page_size: 200 }));
+  const settings = answerTo('settings', version, () => call('RegistryService/ListSettings', { page_size: 200 }));
   const health = answerTo('routers', Math.floor(now / 2), () => call('HealthService/GetHealth', { page_size: 1, with_routers: true }));
   const { off } = fleet.group;
   return [
@@ -27,7 +28,7 @@ export function groupView() {
       { class: off ? 'switch off' : 'switch' },
       mark(off ? 'warning' : 'good', ''),
       h('div', null, h('h2', null, off ? 'Automatic recoveries are off' : 'Automatic recoveries are on'), h('p', { class: 'quiet' }, off ? `Since ${ago(off.since)}${off.by ? ` by ${off.by}` : ''}${off.reason ? `: ${off.reason}` : ''}` : 'Dead primaries are replaced as far as the policies allow.')),
-      h('button', { type: 'button', onclick: () => switchRecoveries(off ? 'on' : 'off') }, off ? 'Switch on …' : 'Switch off …'),
+      switchButton(off ? 'on' : 'off'),
     ),
     status.error && h('p', { class: 'notice critical' }, status.error.message),
     status.value && nodes(status.value),
@@ -40,28 +41,44 @@ export function groupView() {
   ];
 }
 
+const switchButton = (value) =>
+  fleetButton(`Switch ${value}`, {
+    title: `Switch automatic recoveries ${value}`,
+    request: {
+      method: 'RegistryService/SetSetting',
+      body: JSON.stringify({ name: 'recoveries', value }),
+      givesUp: value === 'off' ? 'automatic recovery of every cluster, until it is switched on again' : '',
+    },
+    text: value === 'off' ? 'Switchovers and failovers on request still work.' : '',
+  });
+
+/**
+ * Return the state of a node, and its text.
+ *
+ * In Raft, a follower has contact only with its leader. But every node asks the recovery services of all others.
+ */
+function contactWith({ member, lastContact }, status) {
+  if (member.memberId === status.member.memberId) return ['good', 'this node'];
+  const silence = duration(lastContact) ?? Infinity;
+  const isExpected = status.role === 'ROLE_LEADER' || member.memberId === status.leader?.memberId;
+  const responds = fleet.verdict.peersResponding?.[member.name];
+  if (responds === false || (isExpected && !status.sharedBackend && silence > SILENT_MS)) return ['critical', 'stopped or unreachable'];
+  return responds || silence <= SILENT_MS ? ['good', 'responds'] : ['unknown', 'not known'];
+}
+
 function nodes(status) {
-  const isLeader = status.role === 'ROLE_LEADER';
+  const peers = (status.peers ?? []).map((peer) => [peer.member, ...contactWith(peer, status)]);
   const lease = (status.leases ?? []).find((each) => each.name === 'recovery');
   return [
     h('h2', null, 'Nodes'),
-    h('p', { class: 'quiet' }, `${status.quorumHave ?? 0} in contact, ${status.quorumNeed} needed${isLeader ? '' : ` · as seen by ${status.member.name}, which only knows its leader`}`),
+    h('p', { class: 'quiet' }, `${peers.filter(([, state]) => state === 'good').length} of ${peers.length} in contact with ${status.member.name} · a quorum is ${status.quorumNeed}`),
     (status.blockers ?? []).map((each) => h('p', { key: each, class: 'notice warning' }, asWords(each.replace('BLOCKER_', '').toLowerCase()))),
     table(
       'Nodes',
       ['Node', 'Role', 'Contact', 'Address'],
-      (status.peers ?? []).map((peer) => {
-        const { member } = peer;
-        const contact = duration(peer.lastContact);
-        const isThis = member.memberId === status.member.memberId;
-        const isSilent = isLeader && !isThis && (contact === undefined || contact > SILENT_MS);
+      peers.map(([member, state, contact]) => {
         const roles = [member.memberId === status.leader?.memberId && 'leader', member.memberId === lease?.memberId && 'runs recoveries', member.kind === 'MEMBER_KIND_LEARNER' && 'learner'];
-        return [
-          [isSilent ? mark('critical', 'no contact') : isThis || contact <= SILENT_MS ? mark('good', 'in contact') : mark('unknown'), ' ', member.name],
-          roles.filter(Boolean).join(', ') || 'follower',
-          isThis ? 'this node' : contact === undefined ? '' : `${span(contact)} ago`,
-          member.apiEndpoint,
-        ];
+        return [[mark(state, ''), ' ', member.name], roles.filter(Boolean).join(', ') || (state === 'good' ? 'follower' : 'voter'), contact, member.apiEndpoint];
       }),
     ),
     facts(

@@ -1,16 +1,16 @@
 /** Routes, the frame of the page, and the feed with what happens when it breaks. */
 
 import { call, feed, forgetToken, hasToken, keepToken, sameViewAt, takeToken } from './api.js';
-import { actionDialog } from './actions.js';
 import { auditView } from './audit.js';
 import { clusterView } from './cluster.js';
+import { actionDialog } from './dialog.js';
 import { h, render } from './dom.js';
 import { all, clusterId, fleet, shorten, stateOfVerdict, summary, take, withdrawVerdict } from './fleet.js';
 import { fleetView } from './overview.js';
 import { groupView } from './group.js';
 import { preflightView } from './preflight.js';
 import { recoveriesView, recoveryView } from './recoveries.js';
-import { ago, enumWords, href, prose, STATES, timeText } from './show.js';
+import { ago, enumWords, href, notFound, prose, STATES, timeText } from './show.js';
 import { onChange, update } from './updates.js';
 
 const SILENT_MS = 1_800;
@@ -30,11 +30,24 @@ const VIEWS = {
   group: groupView,
 };
 
-const route = () => location.hash.replace(/^#\/?/, '').split('/').map(decodeURIComponent);
+/** Return the name of the view and its arguments. An address that cannot be decoded, such as `#/%zz`, has no view. */
+function route() {
+  try {
+    return location.hash.replace(/^#\/?/, '').split('/').map(decodeURIComponent);
+  } catch {
+    return ['malformed'];
+  }
+}
+
+const unknownView = () => notFound(`There is no page at ${location.hash}.`);
+
+function roleText({ name, role, clusters }) {
+  return `${name} · role: ${role}${clusters.length ? `, operator of ${clusters.join(', ')}` : ''}`;
+}
 
 function page() {
   const [name, ...parts] = route();
-  const view = VIEWS[name] ?? fleetView;
+  const view = Object.hasOwn(VIEWS, name) ? VIEWS[name] : unknownView;
   const isStranger = connection.problem === 'sign in';
   return [
     h(
@@ -51,12 +64,13 @@ function page() {
           link('Group', href('group'), name === 'group'),
         ],
       ),
-      h('span', { class: 'who', title: fleet.caller ? `You are ${fleet.caller.name}: ${fleet.caller.role}` : '' }, fleet.group.node),
+      fleet.caller && !isStranger && h('span', { class: 'caller' }, roleText(fleet.caller)),
+      h('span', { class: 'who' }, fleet.group.node),
       hasToken() && !isStranger && h('button', { class: 'plain', type: 'button', onclick: signOut }, 'Sign out'),
       h('button', { class: 'plain theme', type: 'button', title: 'Light or dark', 'aria-label': 'Light or dark', onclick: changeTheme }, '◐'),
     ),
     h('div', { class: 'notices', role: 'status' }, notices()),
-    h('main', { key: name, class: `view ${name || 'fleet'}`, id: 'main', tabindex: -1 }, isStranger ? signIn() : view(...parts)),
+    h('main', { key: name, class: view === unknownView ? 'view' : `view ${name || 'fleet'}`, id: 'main', tabindex: -1 }, isStranger ? signIn() : view(...parts)),
     actionDialog(),
   ];
 }
@@ -187,6 +201,7 @@ onChange(() => {
 });
 setInterval(refreshHiddenTitle, HIDDEN_TITLE_MS);
 addEventListener('hashchange', () => {
+  if (takeToken()) location.reload();
   update();
   document.querySelector('main')?.focus({ preventScroll: true });
   scrollTo(0, 0);

@@ -1,9 +1,10 @@
 /** The whole fleet: a row for each cluster, those that need attention first. Only the rows in sight exist. */
 
-import { discover } from './actions.js';
+import { fleetButton } from './actions.js';
 import { h } from './dom.js';
 import { clusters, fleet, stateOfVerdict, WORST_FIRST } from './fleet.js';
 import { unmetConditions } from './health.js';
+import { reportView } from './report.js';
 import { href, longName, mark, plural, prose, span, STATES } from './show.js';
 import { update } from './updates.js';
 
@@ -54,9 +55,10 @@ export function fleetView() {
           update();
         },
       }),
-      h('button', { type: 'button', onclick: () => discover() }, 'Discover …'),
+      fleetButton('Discover', { title: 'Discover a cluster', request: { method: 'DiscoveryService/Discover' }, input: 'instance', isRisky: true }),
     ),
     h('section', { class: 'problems', 'aria-label': 'Conditions of the group' }, unmetConditions(fleet.verdict)),
+    reportView(new Set(rows.map(({ id }) => id))),
     rows.length ? table(rows) : h('p', { class: 'empty' }, prose(emptyText(summaries))),
   ];
 }

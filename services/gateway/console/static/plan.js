@@ -1,8 +1,8 @@
-/** Parts of plans and recoveries: steps with their statements, candidates with reasons, the possible loss. */
+/** Parts of plans and recoveries: steps with their statements, candidates with reasons, what they give up. */
 
 import { h } from './dom.js';
-import { asWords, shorten } from './fleet.js';
-import { duration, mark, plural, prose, span } from './show.js';
+import { asWords, capitalised, shorten } from './fleet.js';
+import { duration, facts, mark, plural, prose, span, table } from './show.js';
 
 const STEP_MARKS = {
   STATE_DONE: ['good', 'done'],
@@ -14,7 +14,7 @@ const STEP_MARKS = {
 };
 
 const STEP_WORDS = {
-  fence: 'Make sure that the old primary takes no writes',
+  fence: 'Make sure that this server takes no writes',
   freeze: 'Stop receiving, so that positions stand still',
   choose: 'Read the positions again and choose',
   catch_up: 'Fetch what another replica has more',
@@ -73,13 +73,30 @@ export const stepList = (steps, record = {}) =>
     }),
   );
 
-const LOSSES = { STATE_PROVEN_NONE: 'none', STATE_BOUNDED: 'bounded', STATE_UNKNOWN: 'unknown' };
+const CONSEQUENCES = { KIND_DATA: ['critical', 'Gives up data'], KIND_PROTECTION: ['warning', 'Gives up protection'], KIND_WRITES: ['paused', 'Interrupts writes'] };
 
-/** Return what a plan or a recovery may lose; it stands out unless it is proven to be nothing. */
-export function lossNotice(loss) {
-  if (!loss?.state) return null;
-  const state = loss.state === 'STATE_PROVEN_NONE' ? 'good' : loss.gtidSet ? 'critical' : 'warning';
-  return h('p', { class: `possible-loss ${state}` }, h('b', null, mark(state, ''), ` Possible loss: ${LOSSES[loss.state] ?? 'unknown'}${loss.provisional ? ' so far' : ''}`), prose(loss.proof), loss.gtidSet && h('code', null, loss.gtidSet));
+/** Return a statement about data or protection that stands out, in the colour of a state. */
+export const consequence = (state, title, ...texts) =>
+  h('div', { class: `consequence ${state}` }, title && h('b', null, mark(state, ''), ` ${title}`), texts.filter(Boolean).map((text) => h('p', null, prose(text))));
+
+/** Return what a plan gives up and changes, in the words of the service. */
+export function impactView({ givesUp = [], assurance, warnings = [], cancellation, primaryChanges = [], valueChanges = [] }) {
+  return [
+    [...Map.groupBy(givesUp, ({ kind }) => kind)].map(([kind, entries]) => consequence(...(CONSEQUENCES[kind] ?? ['warning', 'Gives up']), ...entries.map(({ text }) => text))),
+    assurance && consequence('good', '', assurance),
+    warnings.map((text) => h('p', { class: 'risk' }, mark('warning'), ' ', prose(text))),
+    primaryChanges.map(({ instance, successor }) => facts(['New primary', `${shorten(successor) ?? 'the best replica at that time'}, in place of ${shorten(instance)}`])),
+    valueChanges.length > 0 && table('Changed values', ['Scope', 'Value', 'Before', 'After'], valueChanges.map(({ scope, name, before, after }) => [scope, name, before, h('b', null, after)])),
+    cancellation && h('p', { class: 'cancellation' }, prose(cancellation)),
+  ];
+}
+
+/** Return what a recovery has lost, or has found on a former primary, as its narrative states it. */
+export function recordedLoss({ narrative: { loss: text, mayHaveLost, foundLoss } = {}, loss: { proof, gtidSet } = {} }) {
+  if (foundLoss) return consequence('critical', 'Found transactions that the primary lacks', gtidSet, capitalised(proof));
+  // The text of an unknown loss ends with its proof.
+  const evidence = text?.includes(proof?.replace(/\.$/, '')) ? '' : capitalised(proof);
+  return text && consequence(text === 'none' ? 'good' : mayHaveLost && gtidSet ? 'critical' : 'warning', `Loss: ${text}`, evidence);
 }
 
 const VERDICTS = { CANDIDATE_VERDICT_CHOSEN: ['good', 'chosen'], CANDIDATE_VERDICT_ELIGIBLE: ['unknown', 'possible'], CANDIDATE_VERDICT_REFUSED: ['critical', 'refused'] };

@@ -2,9 +2,9 @@
 
 import { call } from './api.js';
 import { h } from './dom.js';
-import { conditionOf, get, shorten, summary } from './fleet.js';
+import { clusterId, conditionOf, get, shorten, summary } from './fleet.js';
 import { problem, unmetConditions } from './health.js';
-import { href, plural, prose } from './show.js';
+import { href, plural, prose, unknownCluster } from './show.js';
 import { answerTo, update } from './updates.js';
 
 const STATES = { ADVICE_SEVERITY_CRITICAL: 'critical', ADVICE_SEVERITY_WARNING: 'warning' };
@@ -18,7 +18,9 @@ function checkAgain() {
 }
 addEventListener('hashchange', checkAgain);
 
-export function preflightView(id) {
+export function preflightView(name) {
+  const id = clusterId(name);
+  if (!id) return unknownCluster(name);
   const { value, error } = answerTo(`preflight ${id} ${checkCount}`, 1, () => call('AnalysisService/Preflight', { cluster: id }));
   const { alias } = summary(id);
   return [

@@ -1,13 +1,13 @@
 /** Recoveries on a time line, and each one as a story with its own address. */
 
-import { cancel } from './actions.js';
+import { actionControls } from './actions.js';
 import { adviceView } from './advice.js';
 import { call } from './api.js';
 import { h } from './dom.js';
-import { all, asWords, finalAttempts, fleet, get, isRoutine, sentence, shorten } from './fleet.js';
+import { all, asWords, clusterId, finalAttempts, fleet, get, isRoutine, sentence, shorten, summary } from './fleet.js';
 import { problem } from './health.js';
-import { candidates, lossNotice, stepList } from './plan.js';
-import { ago, dayText, duration, facts, href, mark, prose, span, timeText, unbroken } from './show.js';
+import { candidates, recordedLoss, stepList } from './plan.js';
+import { ago, dayText, duration, facts, href, mark, notFound, plural, prose, span, timeText, unbroken, unknownCluster } from './show.js';
 import { answerTo, update } from './updates.js';
 
 const STEP = 100;
@@ -39,11 +39,13 @@ export function recoveryLine([id, recovery], ofCluster = false) {
       { href: href('recovery', id) },
       h('time', null, ofCluster ? ago(recovery.start) : timeText(recovery.start)),
       mark(state, word),
-      h('span', { class: 'what' }, h('b', null, unbroken(sentence(recovery))), h('span', { class: 'quiet' }, [!ofCluster && clusterName(recovery), recovery.by && recovery.by !== 'automatic' && `by ${recovery.by}`, state !== 'good' && word, recovery.attempts > 1 && `${recovery.attempts} attempts`].filter(Boolean).join(' · ')), recovery.mayHaveLost && h('b', { class: 'weak' }, 'Transactions may be lost')),
+      h('span', { class: 'what' }, h('b', null, unbroken(sentence(recovery))), h('span', { class: 'quiet' }, [!ofCluster && clusterName(recovery), recovery.by && recovery.by !== 'automatic' && `by ${recovery.by}`, state !== 'good' && word, recovery.attempts > 1 && `${recovery.attempts} attempts`].filter(Boolean).join(' · ')), recovery.loss && h('b', { class: 'weak', title: recovery.loss.text }, lossText(recovery.loss))),
       h('span', { class: 'took' }, took(recovery)),
     ),
   );
 }
+
+const lossText = ({ count }) => (count ? `Loss: up to ${plural(count, 'transaction')}` : 'Transactions may be lost');
 
 function took({ outageText, outageOpen, start, end }) {
   if (outageOpen) return 'writes not confirmed';
@@ -53,9 +55,14 @@ function took({ outageText, outageOpen, start, end }) {
 
 const clusterName = (recovery) => get('cluster', recovery.cluster)?.alias ?? recovery.alias;
 
-export function recoveriesView() {
-  const { held, since } = attempts();
-  const recoveries = finalAttempts(all('recovery'));
+/** Return the recoveries of the fleet, or those of the cluster with this name. */
+export function recoveriesView(name) {
+  const id = clusterId(name);
+  if (name && !id) return unknownCluster(name);
+  const isShown = ({ cluster }) => !id || clusterId(cluster) === id;
+  const { attempted, since } = attempts();
+  const held = attempted.filter(isShown);
+  const recoveries = finalAttempts(all('recovery').filter(([, each]) => isShown(each)));
   const routineCount = recoveries.filter(([, each]) => isRoutine(each)).length;
   const shown = recoveries.filter(([, each]) => showsRoutine || !isRoutine(each));
   const found = [...shown.map((each) => [each[1].start, () => recoveryLine(each)]), ...held.map((each) => [Date.parse(each.beginTime), () => attemptLine(each)])];
@@ -71,8 +78,8 @@ export function recoveriesView() {
   };
   const routine = routineCount > 0 && h('div', { class: 'actions' }, h('button', { type: 'button', class: 'chip', 'aria-pressed': String(showsRoutine), onclick: toggle }, `Show durability settings (${routineCount})`));
   return [
-    h('div', { class: 'toolbar' }, h('h1', null, 'Recoveries'), routine),
-    heldBack(),
+    h('div', { class: 'toolbar' }, h('h1', null, id ? `Recoveries of ${summary(id).alias}` : 'Recoveries'), routine),
+    heldBack(all('blocker').filter(([, each]) => isShown(each))),
     [...days].map(([day, entries]) => h('section', { key: day }, h('h2', null, day), h('ul', { class: 'line' }, entries.map(([, line]) => line())))),
     found.length > shownCount && h('button', { type: 'button', onclick: more }, 'Show older ones'),
     !found.length && !routineCount && h('p', { class: 'empty' }, fleet.caller ? 'There was no recovery yet.' : 'Connecting …'),
@@ -85,7 +92,7 @@ function attempts() {
   const now = all('blocker').map(([name, each]) => name + each.blocker);
   const { value } = answerTo('attempts', now.join() + Math.floor(Date.now() / 60_000), () => call('RecoveryService/ListAttempts', { page_size: 500 }));
   const isListed = ({ by, beginTime, endTime }) => endTime && (by !== 'automatic' || Date.parse(endTime) - Date.parse(beginTime) >= SHORTEST_HOLD);
-  return { held: (value?.attempts ?? []).filter(isListed), since: Date.parse(value?.sinceTime) };
+  return { attempted: (value?.attempts ?? []).filter(isListed), since: Date.parse(value?.sinceTime) };
 }
 
 function attemptLine({ cluster, instance, what, by, reason, beginTime, endTime }) {
@@ -105,8 +112,7 @@ function attemptLine({ cluster, instance, what, by, reason, beginTime, endTime }
   );
 }
 
-function heldBack() {
-  const blocked = all('blocker');
+function heldBack(blocked) {
   if (!blocked.length) return null;
   return h(
     'section',
@@ -138,14 +144,16 @@ const PHASES = {
   finish: 'finish',
 };
 
-export function recoveryView(id) {
-  const row = get('recovery', id);
-  // The feed has a new row with each change of the record.
-  const { value, error } = answerTo(`recovery ${id}`, JSON.stringify(row) + (row?.state === 'running' ? Math.floor(Date.now() / 500) : ''), () =>
-    call('RecoveryService/GetRecovery', { recovery_id: id }),
-  );
+/** Return a recovery by its id or the first digits of that; for the name of a cluster, the list of its recoveries. */
+export function recoveryView(name) {
+  if (!name || clusterId(name)) return recoveriesView(name);
+  const row = get('recovery', name) ?? all('recovery').find(([id]) => id.startsWith(name.toLowerCase()))?.[1];
+  // The feed has a new row with each change, but the recovery service may get that change a moment later.
+  const version = JSON.stringify(row) + Math.floor(Date.now() / (row?.state === 'running' ? 500 : 3_000));
+  const { value, error } = answerTo(`recovery ${name}`, version, () => call('RecoveryService/GetRecovery', { recovery_id: name }));
   const recovery = value?.recovery;
-  if (!recovery) return h('p', { class: 'empty' }, error ? error.message : 'Loading …');
+  if (error) return notFound([400, 404].includes(error.status) && !row ? `There is no recovery ${name}.` : `The recovery cannot be shown: ${error.message}.`);
+  if (!recovery) return h('p', { class: 'empty' }, 'Loading …');
   const shown = row ?? { summary: recovery.narrative?.summary, outageOpen: recovery.outageOpen, state: recovery.state.replace('STATE_', '').toLowerCase() };
   const [state, word] = stateOf(shown);
   const reason = recovery.options?.reason || recovery.change?.reason;
@@ -155,16 +163,15 @@ export function recoveryView(id) {
       { class: 'toolbar' },
       h('h1', null, mark(state, word), ' ', unbroken(sentence(shown))),
       h('p', { class: 'quiet' }, h('a', { href: href('cluster', recovery.clusterId) }, recovery.clusterAlias || recovery.clusterId), ` · ${dayText(Date.parse(recovery.startTime))}, ${timeText(Date.parse(recovery.startTime))} · ${word}`),
-      shown.state === 'running' && h('div', { class: 'actions' }, h('button', { type: 'button', onclick: () => cancel(id, sentence(shown)) }, 'Cancel …')),
+      h('div', { class: 'actions' }, actionControls({ recovery_id: recovery.recoveryId }, sentence(shown))),
     ),
     recovery.error && h('p', { class: 'notice critical' }, prose(recovery.error)),
-    lossNotice(recovery.loss),
+    recordedLoss(recovery),
     recovery.description && h('p', { class: 'story' }, prose(recovery.description)),
-    recovery.phases?.length > 0 && phases(withGaps(recovery)),
     facts(
       ['Without writes for', recovery.outageOpen ? 'longer than this recovery' : recovery.narrative?.outage],
       ['Requested by', recovery.startedBy !== 'automatic' && recovery.startedBy],
-      ['Reason', reason],
+      ['Reason', reason && h('span', { class: 'typed' }, reason)],
       ['Do not follow', recovery.lostReplicas?.join(', ')],
       ['Run by', recovery.node],
       ['Epoch', Number(recovery.epoch) > 0 && recovery.epoch],
@@ -172,6 +179,7 @@ export function recoveryView(id) {
       ['Acknowledged', recovery.acknowledgement && [recovery.acknowledgement.owner, recovery.acknowledgement.reason].filter(Boolean).join(': ')],
     ),
     candidates(recovery.candidates ?? []),
+    recovery.phases?.length > 0 && [h('h2', null, 'Phases'), recovery.narrative?.outage && h('p', { class: 'quiet' }, 'Not every phase is a part of the time without writes.'), phases(withGaps(recovery))],
     h('h2', null, 'Step by step'),
     stepList(recovery.steps ?? [], recovery),
     recovery.gates?.length > 0 && h('details', null, h('summary', null, 'Conditions at the start'), h('ul', { class: 'candidates' }, recovery.gates.map((gate) => h('li', { key: gate.name }, mark(gate.open ? 'good' : 'warning', gate.open ? 'met' : 'overridden'), h('b', null, asWords(gate.name)), ' ', gate.description)))),

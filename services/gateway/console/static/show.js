@@ -1,7 +1,7 @@
 /** Small parts that all views use: shapes, times, links. */
 
 import { h } from './dom.js';
-import { shorten } from './fleet.js';
+import { fleet, shorten } from './fleet.js';
 
 const SHAPES = {
   good: ['circle', { cx: 8, cy: 8, r: 4.5 }],
@@ -18,7 +18,7 @@ export const STATES = {
   warning: 'warning',
   critical: 'critical',
   working: 'recovering',
-  paused: 'in downtime',
+  paused: 'out of service',
   pending: 'pending',
   unknown: 'unknown',
 };
@@ -53,14 +53,25 @@ const day = new Intl.DateTimeFormat('en-GB', { weekday: 'long', day: 'numeric', 
 export const timeText = (moment) => clock.format(moment);
 export const dayText = (moment) => day.format(moment);
 
+/** The port, and the end of the host name. */
 const TAIL = 9;
-const SHORT = 22;
 
 /** Return a name without the common domain, and shortened in the middle if there is still no room: names may differ at either end. */
 export function longName(name) {
   const short = shorten(name);
-  return name && h('span', { class: 'long', title: name }, short.length <= SHORT ? h('span', null, short) : [h('span', null, short.slice(0, -TAIL)), short.slice(-TAIL)]);
+  return name && h('span', { class: 'long', title: name, 'aria-label': short }, h('span', null, short.slice(0, -TAIL)), short.slice(-TAIL));
 }
+
+/** Return a drain or a downtime with its reason, owner and end. */
+export function absenceText({ kind, by, reason, until }) {
+  const end = until && `${kind === 'drained' ? 'planned until' : 'until'} ${dayText(until)}, ${timeText(until).slice(0, 5)}`;
+  return [reason, by && `by ${by}`, end].filter(Boolean).join(' · ');
+}
+
+/** Return the page for a name in the address that no cluster has. */
+export const unknownCluster = (name) => notFound(name ? `There is no cluster ${name}.` : 'This address names no cluster.');
+
+export const notFound = (text) => h('p', { class: 'empty' }, fleet.caller ? [text, ' ', h('a', { href: href('') }, 'Show the fleet')] : 'Connecting …');
 
 /** Return a text whose host names are not broken at their hyphens, and whose arrows stay with the next name. */
 export const unbroken = (text) => text.split(/(?<!\S)((?:(?:→|->) )?\S*\w-\w\S*)/).map((part, index) => (index % 2 ? h('span', { class: 'word' }, part) : part));

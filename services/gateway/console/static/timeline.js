@@ -35,7 +35,7 @@ export function timeline(id, primary, recoveries) {
   const common = {
     times,
     range: [start, end],
-    outages: promotions.filter(({ outage }) => outage).map(({ outage, end: to }) => ({ from: to - outage, to })),
+    outages: recoveries.filter(([, { outageEnd }]) => outageEnd >= start).map(([, { outage, outageEnd: to }]) => ({ from: to - outage, to })),
     promotions: promotions.map((recovery) => ({ moment: recovery.end, label: `${capitalised(recovery.procedure)} to ${shorten(recovery.successor)}` })),
   };
   const writes = [line('Transactions', times, writeHistory, (sample) => sample.transactionsPerSecond ?? 0)];

@@ -58,7 +58,7 @@ export function layout(servers, primary, routers, room, scale, kindOf, open) {
   trees.forEach((each) => list(each, null));
   const routerColumns = routers.length ? 1 : 0;
   const columns = routerColumns + 1 + Math.max(0, ...nodes.map((node) => node.depth));
-  const cardWidth = Math.max(CARD.width, ...[...servers].map(([name, server]) => shorten(server.alias || name).length * NAME.character + NAME.beside));
+  const cardWidth = Math.max(CARD.width, ...[...servers.keys()].map((name) => shorten(name).length * NAME.character + NAME.beside));
   const fullWidth = columns * (cardWidth + GAP) - GAP;
   const isOutline = fullWidth > width;
   const at = isOutline ? outline(nodes, width, routers.length) : inColumns(trees, cardWidth, routerColumns);

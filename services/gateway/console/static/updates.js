@@ -18,7 +18,14 @@ export function update() {
   });
 }
 
+const MAX_ANSWERS = 250;
 const answers = new Map();
+
+/** Ask all questions again, because the user has changed something. */
+export function askAgain() {
+  for (const known of answers.values()) known.version = undefined;
+  update();
+}
 
 /**
  * Return the answer to a question that is asked again when `version` changes; the last one until the new one is there.
@@ -31,7 +38,7 @@ export function answerTo(key, version, ask) {
     known.version = version;
     answers.delete(key);
     answers.set(key, known);
-    if (answers.size > 50) answers.delete(answers.keys().next().value);
+    if (answers.size > MAX_ANSWERS) answers.delete(answers.keys().next().value);
     const number = ++known.lastAsked;
     const settle = (shown) => {
       // A busy node may answer each request only after the next was sent.

@@ -118,7 +118,7 @@ def test_a_possible_loss_is_shown_everywhere(values):
     assert shown.message.severity is Severity.CRITICAL
     assert shown.message.title.endswith("TRANSACTIONS MAY BE LOST")
     assert " loss " in shown.list
-    assert shown.row["mayHaveLost"]
+    assert shown.row["loss"]
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_a_possible_loss_is_shown_everywhere(values):
     [(RecoveryKind.SWITCHOVER, RecoveryState.FAILED, False), (RecoveryKind.FENCE, RecoveryState.SUCCEEDED, True)],
 )
 def test_console_warns_of_a_loss_that_was_found_and_not_of_one_that_was_avoided(kind, state, warns):
-    assert ("mayHaveLost" in Screens(kind=kind, state=state, epoch=0, loss=THREE_LOST).row) is warns
+    assert ("loss" in Screens(kind=kind, state=state, epoch=0, loss=THREE_LOST).row) is warns
 
 
 def test_unconfirmed_writes_are_not_blamed_on_other_servers():
