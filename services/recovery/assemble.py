@@ -411,7 +411,7 @@ class _Parts:
         recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(self.app), server)
         planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(work, server)
         cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(self.records, self.forgetting), server)
-        fleet = FleetRequests(self.records, self.consensus, self.monitoring, self.forgetting)
+        fleet = FleetRequests(self.records, self.consensus, self.monitoring.find_cluster, self.forgetting)
         fleet_pb2_grpc.add_FleetServiceServicer_to_server(FleetServicer(fleet), server)
         agent_pb2_grpc.add_AgentServiceServicer_to_server(self.agents, server)
         health_pb2_grpc.add_HealthServiceServicer_to_server(health, server)

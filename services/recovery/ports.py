@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1.registry_pb2 import Downtime, DurabilityState
+from primacy.consensus.v1.state_pb2 import WriteDeclarationsRequest, WriteDeclarationsResponse
 from primacy.recovery.v1.agent_pb2 import CopyOrder, CopyStatus
 from primacy.recovery.v1.health_pb2 import AgentReport
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
@@ -174,6 +175,17 @@ class ClusterStore(Protocol):
         """Store the site of a server in the registry; the server need not be known yet."""
 
 
+class FleetStore(Protocol):
+    """Stores the changes of a fleet file; errors as in `ClusterStore`."""
+
+    async def write_declarations(
+        self, request: WriteDeclarationsRequest, updates: Sequence[tuple[ClusterRecord, RecordUpdate]]
+    ) -> Sequence[WriteDeclarationsResponse.Refusal]:
+        """Write items and change records, all or none; return why items are refused."""
+
+
+FindCluster = Callable[[InstanceKey], Awaitable[str]]
+"""Discovers a server, and returns the ID of its cluster; or raises `DeclarationRefused`."""
 Refresh = Callable[[InstanceKey], Awaitable[Instance | None]]
 """Lets discovery on this node read a server in full, and returns the reading; None: there is none in time."""
 Unpin = Callable[[InstanceKey], Awaitable[None]]

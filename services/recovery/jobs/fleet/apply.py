@@ -18,8 +18,6 @@ from typing import Final
 from primacy.advice.v1.impact_pb2 import Impact
 from primacy.consensus.v1 import state_pb2
 
-from services.recovery.clients.consensus_client import ConsensusClient
-from services.recovery.clients.discovery import DiscoveryClient
 from services.recovery.controller.declarations.forgetting import Forgetting, ReleaseTerms
 from services.recovery.controller.declarations.records import AGAIN_S, Records
 from services.recovery.core.model.errors import DeclarationRefused
@@ -27,6 +25,7 @@ from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.jobs.fleet.declared import DeclaredFleet, digest
 from services.recovery.jobs.fleet.difference import Difference
 from services.recovery.jobs.fleet.impact import describe_difference, list_new_durabilities
+from services.recovery.ports import FindCluster, FleetStore
 from services.shared.registry.fleet_file import FleetFile, KeyPath, locate_mistakes, parse_fleet_file
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import Policy
@@ -60,10 +59,8 @@ class Terms:
 class FleetRequests:
     """Exports and applies the fleet file, on the leader; errors as in `Records`."""
 
-    def __init__(
-        self, records: Records, consensus: ConsensusClient, discovery: DiscoveryClient, forgetting: Forgetting
-    ) -> None:
-        self._records, self._consensus, self._discovery, self._forgetting = records, consensus, discovery, forgetting
+    def __init__(self, records: Records, store: FleetStore, find_cluster: FindCluster, forgetting: Forgetting) -> None:
+        self._records, self._store, self._find_cluster, self._forgetting = records, store, find_cluster, forgetting
         self._state = records.app.node.state
         self._turn = asyncio.Lock()
 
@@ -130,7 +127,7 @@ class FleetRequests:
         if not self._state.ready:
             raise DependencyUnavailable("recovery", "this node has not read the clusters yet")
         fleet = DeclaredFleet(self._state.registry, self._state.snapshot, dict(self._state.primaries))
-        await self._consensus.write_declarations(self._request(fleet), ())
+        await self._store.write_declarations(self._request(fleet), ())
         return fleet
 
     async def _compare(self, file: FleetFile, terms: Terms) -> Difference:
@@ -150,7 +147,7 @@ class FleetRequests:
         for record, update in updates:
             if update.notes and not validate_only:
                 self._records.idle(record)
-        if refusals := await self._consensus.write_declarations(request, updates):
+        if refusals := await self._store.write_declarations(request, updates):
             for refusal in refusals:
                 write, path = difference.items[refusal.item]
                 key = write.item.setting.name or ("" if refusal.field in ("alias", "policy") else refusal.field)
@@ -198,7 +195,7 @@ class FleetRequests:
             async with turns:
                 for seed in seeds if not mistakes else ():
                     try:
-                        found[seed] = await self._discovery.find_cluster(seed)
+                        found[seed] = await self._find_cluster(seed)
                     except DeclarationRefused as refusal:
                         problems.append(str(refusal))
             if len(problems) == len(seeds):
