@@ -21,7 +21,7 @@ import os
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Sequence
-from typing import Final
+from typing import Any, Final
 from uuid import uuid4
 
 import grpc
@@ -29,7 +29,7 @@ from primacy.consensus.v1 import state_pb2
 from primacy.recovery.v1 import fleet_pb2, fleet_pb2_grpc
 
 from benchmarks.fleet import Scene, cpu_s, measure_kill, measure_start, running_scene
-from benchmarks.report import report
+from benchmarks.report import progress, report
 from benchmarks.wire_fleet import PORT, layout
 from lab.eventually import eventually
 from services.consensus.api.declarations import check_items
@@ -62,6 +62,22 @@ def document_of(fleet: Sequence[Sequence[str]], run: int) -> str:
     return write_fleet_file({"clusters": clusters, "servers": servers})
 
 
+async def _repeating(method: Any, request: object) -> None:
+    """Make a call, and repeat it as the command line does: a node on a busy machine may lose its lease."""
+
+    async def attempt() -> bool:
+        try:
+            await method(request, timeout=_CALL_S)
+        except grpc.aio.AioRpcError as error:
+            if error.code() is not grpc.StatusCode.UNAVAILABLE:
+                raise
+            progress(f"repeated: {error.details()}")
+            return False
+        return True
+
+    await eventually(attempt, within=_CALL_S)
+
+
 async def measure_calls(scene: Scene, stub: fleet_pb2_grpc.FleetServiceAsyncStub, runs: int) -> None:
     """Measure the four calls."""
     pids = [scene.node.processes[service].pid for service in (Service.RECOVERY, Service.CONSENSUS)]
@@ -77,8 +93,8 @@ async def measure_calls(scene: Scene, stub: fleet_pb2_grpc.FleetServiceAsyncStub
         document = document_of(scene.clusters, run)
         for name, validate_only in (("plan", True), ("apply", False), ("plan_without_difference", True)):
             request = fleet_pb2.ApplyFleetRequest(document=document, reason="benchmark", validate_only=validate_only)
-            await measure(name, stub.ApplyFleet(request, timeout=_CALL_S))
-        await measure("export", stub.ExportFleet(fleet_pb2.ExportFleetRequest(), timeout=_CALL_S))
+            await measure(name, _repeating(stub.ApplyFleet, request))
+        await measure("export", _repeating(stub.ExportFleet, fleet_pb2.ExportFleetRequest()))
     for metric, values in figures.items():
         report(BENCH, "node", metric, values, **scene.facts)
 
@@ -117,16 +133,13 @@ async def main() -> None:
     async with running_scene(instances, _CLUSTER_SIZE) as scene:
         await measure_start(scene, within_s=max(60.0, instances / 20), with_kill=False)
         stub = fleet_pb2_grpc.FleetServiceStub(scene.node.channel(Service.RECOVERY))
-        export = fleet_pb2.ExportFleetRequest()
-        await eventually(
-            lambda: stub.ExportFleet(export, timeout=_CALL_S), within=_CALL_S, retry_on=grpc.aio.AioRpcError
-        )
+        await _repeating(stub.ExportFleet, fleet_pb2.ExportFleetRequest())
         await measure_calls(scene, stub, runs)
         await measure_kill(scene, scene.early, "kill_to_successor_s", during="nothing")
         documents = [document_of(scene.clusters, run) for run in range(2)]
         kill = asyncio.create_task(measure_kill(scene, scene.real, "kill_to_successor_s", during="apply"))
         for document in itertools.takewhile(lambda _: not kill.done(), itertools.cycle(documents)):
-            await stub.ApplyFleet(fleet_pb2.ApplyFleetRequest(document=document, reason="benchmark"), timeout=_CALL_S)
+            await _repeating(stub.ApplyFleet, fleet_pb2.ApplyFleetRequest(document=document, reason="benchmark"))
         await kill
 
 
