@@ -29,7 +29,7 @@ from services.recovery.ports import FindCluster, FleetStore
 from services.shared.registry.fleet_file import FleetFile, KeyPath, locate_mistakes, parse_fleet_file
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import Policy
-from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable, DomainError, FleetChanged, RecordChanged
 from services.shared.runtime.system import in_thread
 from services.shared.topology.key import InstanceKey
@@ -77,6 +77,7 @@ class FleetRequests:
             FleetChanged: `terms.etag` is that of another state or of another plan.
         """
         self._records.token()
+        await self._give_way()
         file = await in_thread(parse_fleet_file, terms.document)
         try:
             # A caller that leaves must not leave new clusters without their policies.
@@ -118,9 +119,14 @@ class FleetRequests:
         if not terms.force:
             await self._check_durabilities(difference)
         is_final = not (terms.validate_only or difference.undiscovered or difference.mistakes)
+        await self._give_way()
         await self._write(difference, terms, validate_only=not is_final)
         await _refuse_mistakes(terms, difference.mistakes)
         return difference, await in_thread(describe_difference, difference, (planned or difference).undiscovered)
+
+    async def _give_way(self) -> None:
+        """Wait while a failover begins. It needs the processor, and a changed policy would make it decide again."""
+        await _until(lambda: not self._state.is_failing_over(utc_now()))
 
     async def _read_fleet(self) -> DeclaredFleet:
         """Return the state of this node, or raise `RecordChanged` if it lacks a committed item."""
