@@ -102,7 +102,8 @@ async def test_console_discovers_checks_verifies_and_drains_a_cluster(lab: Lab, 
 
         await fleet["r1"].execute("STOP REPLICA")
         await expect(page.get_by_text("IO stopped, SQL stopped")).to_be_visible()
-        refused = await primacy("switchover", "--to", fleet["r1"].endpoint, "--plan", "--nodes", str(node))
+        switchover = ("switchover", fleet.primary.endpoint, "--to", fleet["r1"].endpoint, "--plan")
+        refused = await primacy(*switchover, "--nodes", str(node))
         assert refused.code == 1, refused
 
         await page.get_by_role("link", name="Preflight").click()

@@ -124,7 +124,7 @@ async def test_changed_plan_is_shown_instead_of_run_and_a_failed_start_is_a_fail
         await expect(page.locator("dialog")).not_to_contain_text("New primary")
         await operator.run("switchover shop --to {a}", within_s=90)
         await page.locator("dialog button.primary").click()
-        await expect(page.get_by_role("alert")).to_contain_text("The plan has changed")
+        await expect(page.get_by_role("alert")).to_contain_text("Refused: the plan has changed")
         await expect(page.locator("dialog")).to_contain_text(f"in place of {a.endpoint}")
         await expect(page.get_by_label("Reason")).to_have_value("new disks")
         await photograph(page, "Drain, changed")

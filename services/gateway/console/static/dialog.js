@@ -240,7 +240,7 @@ function content(dialog) {
 }
 
 function problemView({ phase, problem, isOutdated }) {
-  const lead = phase === 'refused' ? 'Not possible. ' : isOutdated ? 'The plan has changed, and this is the new one. ' : '';
+  const lead = phase === 'refused' ? 'Not possible. ' : isOutdated ? 'Refused: ' : '';
   return h('p', { class: 'notice critical', role: 'alert' }, h('b', null, lead), prose(problem));
 }
 
@@ -271,7 +271,8 @@ function form(dialog) {
     h('label', { for: name }, text),
     h('input', { id: name, name, required: true, autocomplete: 'off', ...properties, initial: typed[name] ?? properties.initial ?? '' }),
   ];
-  const isDangerous = isRisky || (plan ? plan.impact?.givesUp?.some(({ kind }) => kind !== 'KIND_WRITES') : givesUp);
+  // The pause of a promotion ends by itself.
+  const isDangerous = isRisky || (plan ? plan.impact?.givesUp?.some(({ kind }) => kind !== 'KIND_WRITES' || !plan.impact.primaryChanges) : givesUp);
   return h(
     'form',
     { key: 'form', onsubmit: confirm },

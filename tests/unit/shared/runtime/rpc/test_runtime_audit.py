@@ -15,10 +15,13 @@ import grpc
 import pytest
 from google.protobuf import descriptor_pool
 from google.protobuf.message import Message
+from primacy.consensus.v1 import (
+    access_pb2,  # noqa: F401  Its methods are looked up by name.
+    state_pb2,
+)
 from primacy.consensus.v1 import audit_pb2 as pb
 from primacy.consensus.v1 import registry_pb2 as registry
 from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
-from primacy.consensus.v1 import state_pb2
 from primacy.discovery.v1 import discovery_pb2  # noqa: F401  Its methods are looked up by name.
 from primacy.recovery.v1 import (  # noqa: F401  The same.
     cluster_pb2,
