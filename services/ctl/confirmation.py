@@ -3,20 +3,37 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from primacy.advice.v1.impact_pb2 import Impact
+from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
-from services.ctl.client import Call
+from services.ctl.client import GET_STATUS, Call
 from services.ctl.failure import CtlError, Exit
 from services.ctl.prompt import can_ask, confirm
 from services.ctl.session import CommandSession
 from services.ctl.views.impact import impact_lines
+from services.shared.group_version import GroupVersion
 from services.shared.narration.impact import gives_up_data
+
+_DRY_RUN_SINCE_0_4: Final = (
+    policy_pb2.AcknowledgeRequest,
+    recovery_pb2.CancelRecoveryRequest,
+    recovery_pb2.StartRecoveryRequest,
+)
+"""A node of 0.3 ignores `validate_only` in these requests, and carries them out."""
+
+
+async def _has_dry_run(session: CommandSession[Any], call: Call[Any]) -> bool:
+    if not isinstance(call.request, _DRY_RUN_SINCE_0_4):
+        return True
+    return (await session.suite.first(GET_STATUS)).group_version >= GroupVersion.V0_4
 
 
 async def dry_run(session: CommandSession[Any], call: Call[Any]) -> Any:
     """Return the response to a call with `validate_only`."""
+    if not await _has_dry_run(session, call):
+        raise CtlError("this command has no plan until the upgrade of all nodes is finished", Exit.REFUSED)
     request = call.request
     request.validate_only = True
     try:
@@ -29,17 +46,26 @@ async def confirm_plan(
     session: CommandSession[Any], call: Call[Any], impact_of: Callable[[Any], Impact], *, skip: bool
 ) -> None:
     """At a terminal, bind a call to its plan, which `impact_of` finds in a response; a script is never asked."""
-    if not skip and can_ask(session.output):
-        impact = impact_of(await dry_run(session, call))
-        if impact.gives_up:
-            session.show_progress(*impact_lines(impact))
-        # A node of an earlier release describes no plan, which does not mean that nothing is given up.
-        bind(call.request, impact, asks=gives_up_data(impact) or not impact.headline)
+    if skip or not can_ask(session.output):
+        return
+    if not await _has_dry_run(session, call):
+        _ask("Until the upgrade is finished, the nodes cannot say what this gives up. Continue?")
+        return
+    impact = impact_of(await dry_run(session, call))
+    if impact.gives_up:
+        session.show_progress(*impact_lines(impact))
+    # A node of an earlier release describes no plan, which does not mean that nothing is given up.
+    bind(call.request, impact, asks=gives_up_data(impact) or not impact.headline)
+
+
+def _ask(question: str) -> None:
+    if not confirm(question):
+        raise CtlError("nothing was changed", Exit.REFUSED)
 
 
 def bind(request: Any, impact: Impact, *, asks: bool) -> None:
     """Bind a request to a plan that was shown; raise `CtlError` if it `asks`, and the user declines."""
-    if asks and not confirm("Continue?"):
-        raise CtlError("nothing was changed", Exit.REFUSED)
+    if asks:
+        _ask("Continue?")
     request.confirmed.CopyFrom(impact)
     request.confirmed.SetInParent()

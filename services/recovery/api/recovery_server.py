@@ -35,6 +35,7 @@ from services.recovery.core.rules.decision.attempts import Attempt, RecoveryFilt
 from services.recovery.export.errors import ExportFailed, ExportUnknown
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
+from services.shared.group_version import GroupVersion
 from services.shared.mapping import duration_from_proto, time_to_proto
 from services.shared.narration.impact import require_confirmed
 from services.shared.narration.plans import describe_acknowledgement, describe_cancellation, describe_goal_reached
@@ -160,7 +161,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         timeout = convert_requests.timeout_from_proto(request)
         options = RecoveryOptions(catch_up_timeout=timeout, reason=given["reason"], skip_hooks=request.skip_hooks)
         if request.validate_only:
-            self._app.node.require_lease()
+            self._require_lease_for_dry_run()
             _, plan = await self._app.requests.plan_for_finding(failed, options)
             return pb.StartRecoveryResponse(plan=convert.plan_to_proto(plan))
         expected = convert_requests.precondition_from_request(request)
@@ -248,12 +249,23 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
             self._app.note_refused(Attempt(cluster, instance, what, by, reason, str(refused), now, now))
             raise
 
+    def _require_lease_for_dry_run(self) -> None:
+        """Refer a dry run only to a leader that knows it: one of 0.3 would ignore `validate_only`, and act."""
+        try:
+            self._app.node.require_lease()
+        except NotLeader:
+            GroupVersion.V0_4.require(self._app.node.state.registry.group_version, "this dry run on a follower")
+            raise
+
     def _recovery_id(self, request: Message) -> str:
         return self._app.archive.full_id(convert_requests.fields_from_request(request, "recovery_id")["recovery_id"])
 
     async def CancelRecovery(self, request: pb.CancelRecoveryRequest, context: Any) -> pb.CancelRecoveryResponse:
         given = convert_requests.fields_from_request(request, "recovery_id")
-        self._app.node.require_lease()
+        if request.validate_only:
+            self._require_lease_for_dry_run()
+        else:
+            self._app.node.require_lease()
         recovery = self._app.archive.recovery(self._recovery_id(request))
         message = convert.recovery_to_proto(recovery)
         if recovery.state is RecoveryState.CANCELLED:

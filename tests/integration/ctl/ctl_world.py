@@ -33,13 +33,16 @@ from primacy.recovery.v1 import (
     topology_pb2_grpc,
 )
 
+from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.rpc.grpc_server import GrpcServer
 
 SILENCE = object()
-FOLLOWER = consensus_pb2.GetStatusResponse(term=2, leader=consensus_pb2.Member(name="node9"), applied_index=9)
+FOLLOWER = consensus_pb2.GetStatusResponse(
+    term=2, leader=consensus_pb2.Member(name="node9"), applied_index=9, group_version=MAX_GROUP_VERSION
+)
 """The default status of a node."""
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from primacy.advice.v1.impact_pb2 import Consequence, Impact
+from primacy.consensus.v1.consensus_pb2 import GetStatusResponse
 from primacy.recovery.v1 import cluster_pb2, policy_pb2, recovery_pb2, topology_pb2
 
 from lab.nodes.suite import free_base_port
@@ -58,3 +59,11 @@ async def test_plan_that_a_node_does_not_describe_needs_a_confirmation() -> None
 async def test_yes_skips_the_plan() -> None:
     _, _, (request,) = await run("server rebuild a --yes", COMMANDS["server rebuild a"], "n")
     assert not request.HasField("confirmed")
+
+
+@pytest.mark.parametrize(("answer", "count"), [("n", 0), ("y", 1)])
+async def test_node_that_would_carry_out_a_dry_run_gets_none(answer: str, count: int) -> None:
+    answers = {"Acknowledge": policy_pb2.AcknowledgeResponse(), "GetStatus": GetStatusResponse(group_version=3)}
+    async with running(FakeNode(NodeAddress("127.0.0.1", free_base_port(1)), answers)) as node:
+        await at_terminal(f"acknowledge --all --reason test --nodes {node.node}", answer)
+    assert [request.validate_only for name, request in node.asked if name == "Acknowledge"] == [False] * count
