@@ -143,7 +143,7 @@ async def skip_transaction(node: SuiteNode, primary: LabInstance, replica: LabIn
 
 async def assert_no_dry_run_reaches_the_previous_release(follower) -> None:
     """Its leader ignores `validate_only` in an acknowledgement and a cancellation."""
-    plan = await primacy("acknowledge", "--all", "--plan", "--nodes", str(follower.node), within_s=_WITHIN_S)
+    plan = await primacy(*f"acknowledge --all --plan --reason test --nodes {follower.node}".split(), within_s=_WITHIN_S)
     assert "no plan until the upgrade" in plan.err
     last, *_ = await follower.recoveries()
     async with grpc.aio.insecure_channel(follower.node.endpoint(Service.RECOVERY)) as channel:
