@@ -66,7 +66,7 @@ def test_durations_reach_the_core_in_nanoseconds() -> None:
         pytest.param({"election_max": "901ms"}, "election_max", id="election-max-above-three-times"),
         pytest.param({"election_max": "440ms"}, "one and a half", id="election-max-too-close"),
         pytest.param({"election_min": "300"}, "unit", id="duration-without-unit"),
-        pytest.param({"max_log": "16MB"}, "not a size", id="size-in-no-unit-of-ours"),
+        pytest.param({"max_log": "16 furlongs"}, "not a size", id="size-in-no-unit-of-ours"),
         pytest.param({"metrics_listen": "nowhere"}, "host:port", id="metrics-without-port"),
         pytest.param({"member_id": 4}, "for a new group", id="join-with-members"),
     ],

@@ -124,6 +124,9 @@ class Sender:
     async def identify(self, _: object) -> Identity:
         return self._identity
 
+    def invocation_metadata(self):
+        return ()
+
     def peer(self) -> str:
         return "ipv4:10.1.0.7:1234"
 
