@@ -476,7 +476,8 @@ def unset_fields(message: Message) -> set[str]:
 def test_full_example_sets_every_field() -> None:
     derived = {"primacy.topology.v1.ReplicationChannel.known_lag"}
     assert unset_fields(instance_to_proto(FULL)) == derived
-    assert unset_fields(cluster_to_proto(CLUSTER)) == derived
+    from_health = {"primacy.topology.v1.Cluster.verdict", "primacy.topology.v1.Cluster.problem"}
+    assert unset_fields(cluster_to_proto(CLUSTER)) == derived | from_health
 
 
 @pytest.mark.parametrize(
