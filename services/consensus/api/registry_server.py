@@ -347,8 +347,8 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
             if request.validate_only:
                 return method.response(policy=item.value, impact=impact)
             require_confirmed(impact, confirmed_of(request))
-        key = key_of(method.kind, item_from_request(method.kind, request, method.kind.key))
-        replaced = self._app.loop.machine.registry.get(POLICY, key)
+        parse = remove_from_request if method.removes else put_from_request  # They report all invalid fields at once.
+        replaced = self._app.loop.machine.registry.get(POLICY, parse(method.kind, request).key)
         item = await self._change(method, request)
         return method.response(policy=item.value, impact=self._describe_policy(replaced, item, method))
 
