@@ -161,7 +161,7 @@ def describe_change(change: pb.TopologyChange) -> Impact:
         case change_pb2.CHANGE_KIND_PURGE_BINARY_LOGS:
             text = (
                 f"Deletes binary logs of {server}, which a point-in-time recovery or a disconnected reader may need:"
-                f" {last_step.purpose.removeprefix('purge ')}"
+                f" {last_step.purpose.partition(' ')[2]}"
             )
             give_up(impact, DATA, last_step.purpose, text)
         case change_pb2.CHANGE_KIND_INJECT_EMPTY if last_step.source:

@@ -211,7 +211,7 @@ def find_abandoned(situation: Situation, target: Instance, *, with_imports: bool
         for holder, gtids in missing_by_holder.items()
     }
     for holder, gtids in missing_by_holder.items():
-        if gtids and not with_imports and primary.key in (holder, target.key):
+        if not with_imports and primary.key in (holder, target.key):
             missing_by_holder[holder] = situation.without_imports(gtids)
     if primary.stalled and shows_waiting_commits(situation):
         missing_by_holder.pop(primary.key, None)
