@@ -216,7 +216,7 @@ async def _threads(node_state: ChangeWorld, replica: LabInstance) -> None:
 
 async def _detached(node_state: ChangeWorld, replica: LabInstance) -> None:
     before = await status(replica)
-    assert refused(await node_state.plan(ChangeKind.REATTACH, replica)) is ChangeRefusal.NOT_DETACHED
+    assert refused(await node_state.plan(ChangeKind.REATTACH, replica)) is ChangeRefusal.NOTHING_TO_DO
     assert done(await node_state.change(ChangeKind.DETACH, replica))
     assert (await status(replica))["Source_Host"] == "//127.0.0.1"
     assert refused(await node_state.plan(ChangeKind.START_REPLICATION, replica)) is ChangeRefusal.DETACHED
