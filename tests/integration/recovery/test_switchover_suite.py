@@ -81,7 +81,8 @@ async def test_switchover_is_carried_out_by_whoever_leads_and_survives_the_death
                     ("StartSwitchover", started.recovery_id),
                     ("StartSwitchover", back.recovery_id),
                 ]
-                return len(found) == 4
+                assert len(found) == 5, found  # The first call has declined the default durability.
+                return True
 
             await eventually(recorded, within=10)
 
