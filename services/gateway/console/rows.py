@@ -199,7 +199,7 @@ def health_row(cluster: health_pb2.ClusterHealth) -> Row:
         story=MessageToDict(cluster.story) or None,
         cause=_word(analysis_pb2.Condition.Type, cluster.cause, "TYPE_") if cluster.cause else None,
         conditions=[_condition(condition) for condition in cluster.conditions],
-        rehearsal=_rehearsal(cluster.rehearsal) if cluster.HasField("rehearsal") else None,
+        rehearsal=_dry_run_row(cluster.rehearsal) if cluster.HasField("rehearsal") else None,
         agents={server: MessageToDict(report) for server, report in sorted(cluster.agents.items())} or None,
         agentsSummary=cluster.agents_summary,
         roles=_roles(cluster) or None,
@@ -211,7 +211,7 @@ def health_row(cluster: health_pb2.ClusterHealth) -> Row:
     )
 
 
-def _rehearsal(rehearsal: health_pb2.Rehearsal) -> Row:
+def _dry_run_row(rehearsal: health_pb2.Rehearsal) -> Row:
     loss = rehearsal.loss
     return _compact(
         successor=rehearsal.successor, loss=name_loss(loss), proof=loss.proof, isLossless=count_lost(loss) == 0

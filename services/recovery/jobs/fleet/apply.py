@@ -93,15 +93,17 @@ class FleetRequests:
             return impact, _etag_of(planned)
 
     async def _apply_with_new_clusters(self, file: FleetFile, terms: Terms, planned: Difference) -> Impact:
-        found: dict[InstanceKey, str] = {}
+        seed_ids: dict[InstanceKey, str] = {}
         self._state.observe_clusters_but(frozenset(planned.fleet.names))
         try:
-            await self._discover(terms, planned.undiscovered, found)
+            await self._discover(terms, planned.undiscovered, seed_ids)
             if (await self._compare(file, terms)).awaits_records:
-                await _until(lambda: all(self._cluster_at(seed) in self._state.primaries for seed in found))
+                await _until(lambda: all(self._cluster_at(seed) in self._state.primaries for seed in seed_ids))
             return (await self._records.repeating(partial(self._attempt, file, terms, planned)))[1]
         except Exception:
-            await self._forget({*found.values(), *map(self._cluster_at, found)} - {"", *planned.fleet.names}, terms)
+            await self._forget(
+                {*seed_ids.values(), *map(self._cluster_at, seed_ids)} - {"", *planned.fleet.names}, terms
+            )
             raise
         finally:
             self._state.observe_clusters_but(None)
@@ -191,9 +193,9 @@ class FleetRequests:
             )
 
     async def _discover(
-        self, terms: Terms, clusters: Mapping[str, Sequence[InstanceKey]], found: dict[InstanceKey, str]
+        self, terms: Terms, clusters: Mapping[str, Sequence[InstanceKey]], seed_ids: dict[InstanceKey, str]
     ) -> None:
-        """Discover the seeds of clusters, and put the cluster ID of each one that responds into `found`."""
+        """Discover the seeds of clusters, and put the cluster ID of each one that responds into `seed_ids`."""
         turns, mistakes = asyncio.Semaphore(_DISCOVERIES_AT_ONCE), list[tuple[KeyPath, str]]()
 
         async def discover(key: str, seeds: Sequence[InstanceKey]) -> None:
@@ -201,7 +203,7 @@ class FleetRequests:
             async with turns:
                 for seed in seeds if not mistakes else ():
                     try:
-                        found[seed] = await self._find_cluster(seed)
+                        seed_ids[seed] = await self._find_cluster(seed)
                     except DeclarationRefused as refusal:
                         problems.append(str(refusal))
             if len(problems) == len(seeds):
@@ -209,7 +211,7 @@ class FleetRequests:
 
         await asyncio.gather(*(discover(key, seeds) for key, seeds in clusters.items()))
         # The first ID of a cluster may be provisional, until its topmost server has been read.
-        await _until(lambda: all(self._cluster_at(seed) == cluster_id for seed, cluster_id in found.items()))
+        await _until(lambda: all(self._cluster_at(seed) == cluster_id for seed, cluster_id in seed_ids.items()))
         await _refuse_mistakes(terms, mistakes)
 
     def _cluster_at(self, endpoint: InstanceKey) -> str:

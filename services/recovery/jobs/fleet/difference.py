@@ -134,14 +134,14 @@ class Difference:
         path = ("clusters", key, "seeds")
         listed = (endpoint_in(key), *table.seeds, *(seed for seeds in table.standbys.values() for seed in seeds))
         seeds = {seed: self.fleet.cluster_at(seed) for seed in listed if seed is not None}
-        found = set(seeds.values()) - {""}
-        if named_id in found or (named_id and not found) or len(found) == 1:
-            cluster_id = named_id if named_id in found or not found else found.pop()
+        cluster_ids = set(seeds.values()) - {""}
+        if named_id in cluster_ids or (named_id and not cluster_ids) or len(cluster_ids) == 1:
+            cluster_id = named_id if named_id in cluster_ids or not cluster_ids else cluster_ids.pop()
             if others := [str(seed) for seed, seed_id in seeds.items() if seed_id != cluster_id]:
                 self.warnings.append(f"Not monitored as servers of {key}: {', '.join(others)}")
             return cluster_id
-        if found:
-            first_seeds = (next(str(seed) for seed in seeds if seeds[seed] == seed_id) for seed_id in found)
+        if cluster_ids:
+            first_seeds = (next(str(seed) for seed in seeds if seeds[seed] == seed_id) for seed_id in cluster_ids)
             self.mistakes.append((path, f"are servers of different clusters: {' and '.join(sorted(first_seeds))}"))
         elif not seeds:
             self.mistakes.append((path, "are required, because no monitored cluster has this name"))
