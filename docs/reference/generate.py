@@ -17,7 +17,7 @@ from docs.reference.benchmarks import README, benchmarks_page, measurements_page
 from docs.reference.decision import ROLES_PAGE, with_current_decision
 from docs.reference.json_shapes import json_page
 from docs.reference.pages import GENERATED_MARK
-from services.ctl.app import load_commands, overview
+from services.ctl.app import load_commands, overview, write_index
 from services.ctl.configuration import KINDS, SETTINGS, default_of
 from services.ctl.failure import EXIT_CODES
 from services.shared.runtime.config.configuration import service_of, setting_keys
@@ -163,6 +163,7 @@ PAGES: Final[dict[str, Callable[[], str]]] = {
     "events.md": events_page,
     "measurements.md": measurements_page,
     "../concepts/benchmarks.md": benchmarks_page,
+    "../../services/ctl/commands/index.json": write_index,
 }
 
 if __name__ == "__main__":

@@ -50,14 +50,13 @@ def _is_plain_probe(arguments: Sequence[str]) -> bool:
 
 def _run_command(arguments: Sequence[str]) -> int:
     from services.ctl.app import app, overview
+    from services.ctl.failure import CtlError, Exit
 
     if list(arguments[:1]) == ["help"]:
         arguments = [*arguments[1:], "--help"]
-    if list(arguments) in (["--help"], ["-h"]):  # It needs no gRPC.
+    if list(arguments) in (["--help"], ["-h"]):
         sys.stdout.write(overview())
         return 0
-    from services.ctl.failure import CtlError, Exit
-
     try:
         app(args=list(arguments), prog_name="primacy")
     except SystemExit as done:

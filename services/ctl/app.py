@@ -2,22 +2,26 @@
 
 To add a command, write a function in `commands/`, and list it here below its noun. Its docstring is its `--help`, and
 the first sentence stands in the list of its group. The top level is for daily work, and must fit on one screen. Common
-options are in `arguments.py` and `session.py`, the output is in `views/`.
+options are in `arguments.py` and `session.py`, the output is in `views/`. Then run `make docs`, which writes `INDEX`.
 """
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import cache
 from importlib import import_module
 from itertools import zip_longest
+from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
-from typer.core import TyperGroup
+from typer.core import TyperCommand, TyperGroup
 
-from services.ctl.suggestions import similar_commands
+from services.ctl.failure import EXIT_CODES
+from services.ctl.suggestions import Words, similar_commands
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,6 +159,8 @@ _SECTIONS: Final[Mapping[str, Mapping[str, tuple[str, str | _Noun]]]] = {
 """Title in the help -> name of a command -> its few words there, and where it is. Two sections stand side by side."""
 
 _LEFT_COLUMN: Final = 40
+INDEX: Final = Path(__file__).with_name("commands") / "index.json"
+"""The help of every command, for lists, completion and suggestions: importing all commands takes a second."""
 
 
 def _load(name: str, entry: str | _Noun) -> Any:
@@ -163,7 +169,6 @@ def _load(name: str, entry: str | _Noun) -> Any:
     if isinstance(entry, _Noun):
         command = _Group(name=name, help=entry.help, no_args_is_help=True, rich_markup_mode=None)
         command.commands = _Commands(entry.commands)
-        _complete_help(command)
         return command
     module, _, attribute = entry.partition(":")
     declared = getattr(import_module(f"services.ctl.commands.{module}"), attribute)
@@ -174,16 +179,19 @@ def _load(name: str, entry: str | _Noun) -> Any:
         parent.command(name)(declared)
     command = typer.main.get_group(parent).commands[name]
     for listed in (command, *getattr(command, "commands", {}).values()):
-        _complete_help(listed)
+        listed.epilog = None if isinstance(listed, TyperGroup) else EXIT_CODES
     return command
 
 
-def _complete_help(command: Any) -> None:
-    from services.ctl.failure import EXIT_CODES
+def write_index() -> str:
+    """Return the text of `INDEX`, from the commands themselves."""
+    helps = {" ".join(path): " ".join((command.help or "").split()) for path, command in load_commands()}
+    return json.dumps(helps, indent=0) + "\n"
 
-    # Without a short help, typer cuts the first sentence off at the end of the line.
-    command.short_help = re.split(r"(?<=\.) ", " ".join((command.help or "").split()))[0]
-    command.epilog = None if isinstance(command, TyperGroup) else EXIT_CODES
+
+@cache
+def _read_index() -> Mapping[Words, str]:
+    return {tuple(path.split()): text for path, text in json.loads(INDEX.read_bytes()).items()}
 
 
 class _Commands(Mapping[str, Any]):
@@ -198,6 +206,9 @@ class _Commands(Mapping[str, Any]):
             self._loaded[name] = _load(name, self._entries[name])
         return self._loaded[name]
 
+    def __contains__(self, name: object) -> bool:
+        return name in self._entries
+
     def __iter__(self) -> Iterator[str]:
         return iter(self._entries)
 
@@ -206,13 +217,25 @@ class _Commands(Mapping[str, Any]):
 
 
 class _Group(TyperGroup):
-    """A group that answers an unknown word with the commands of the whole tree that may be meant."""
+    """A group that imports only the command that runs, and answers an unknown word with those that may be meant."""
+
+    def list_commands(self, ctx: Any) -> list[str]:
+        return list(self.commands)
+
+    def get_command(self, ctx: Any, cmd_name: str) -> Any:
+        """Return only what a list shows of a command."""
+        if cmd_name not in self.commands:
+            return None
+        text = _read_index().get((*ctx.command_path.split()[1:], cmd_name), "")
+        # Without a short help, typer cuts the first sentence off at the end of the line.
+        return TyperCommand(cmd_name, short_help=re.split(r"(?<=\.) ", text)[0])
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         word = args[0]
-        if word not in self.commands and not word.startswith("-") and not ctx.resilient_parsing:
-            helps = {path: command.help or "" for path, command in load_commands()}
-            similar = similar_commands(word, helps, below=tuple(ctx.command_path.split()[1:]))
+        if word in self.commands:
+            return word, self.commands[word], args[1:]
+        if not word.startswith("-") and not ctx.resilient_parsing:
+            similar = similar_commands(word, _read_index(), below=tuple(ctx.command_path.split()[1:]))
             names = " or ".join(f"`{' '.join(('primacy', *path))}`" for path in similar)
             ctx.fail(f"No such command {word!r}." + (names and f" Did you mean {names}?"))
         return super().resolve_command(ctx, args)

@@ -44,7 +44,8 @@ from primacy.recovery.v1 import (
     topology_pb2_grpc,
 )
 
-from services.ctl.failure import CtlError, Exit, delay_text, describe
+from services.ctl.call_failure import delay_text, describe
+from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import union
 from services.ctl.output import ListT, PageT, all_pages
 from services.shared.runtime.clock import monotonic_s

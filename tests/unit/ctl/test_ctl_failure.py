@@ -5,7 +5,8 @@ from __future__ import annotations
 import grpc
 import pytest
 
-from services.ctl.failure import EXIT_CODES, Exit, describe, exit_code_of
+from services.ctl.call_failure import describe, exit_code_of
+from services.ctl.failure import EXIT_CODES, Exit
 from services.shared.runtime.rpc.status import RemoteError
 
 

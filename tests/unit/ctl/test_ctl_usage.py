@@ -70,8 +70,9 @@ def test_lists_of_commands_have_whole_sentences(capsys: pytest.CaptureFixture[st
             assert run([*path, "--help"]) == 0
             shown = "".join(capsys.readouterr().out.split())
             for name, command in group.commands.items():
-                assert re.fullmatch(r"[A-Z].*[^.]\.", command.short_help), name
-                assert name + "".join(command.short_help.split()) in shown
+                sentence = re.split(r"(?<=\.)\s", command.help)[0]
+                assert re.fullmatch(r"[A-Z].*[^.]\.", sentence, re.DOTALL), name
+                assert name + "".join(sentence.split()) in shown
 
 
 @pytest.mark.parametrize(
