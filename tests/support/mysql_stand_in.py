@@ -38,6 +38,7 @@ class MysqlStandIn:
         round_trips: The same, as they came.
         connections: How many were made.
         sends_for_s: How long it takes to send a response, in ten parts.
+        ends_logins: How many of the first connections it closes during their login.
     """
 
     key: InstanceKey
@@ -47,6 +48,7 @@ class MysqlStandIn:
     round_trips: list[str] = field(default_factory=list)
     connections: int = 0
     sends_for_s: float = 0
+    ends_logins: int = 0
 
     def serve(self, client: socket.socket) -> None:
         """Serve one connection until it ends."""
@@ -56,6 +58,8 @@ class MysqlStandIn:
             self.connections += 1
             client.sendall(greeting(self.version, self.connections))
             _receive(client)
+            if self.connections <= self.ends_logins:
+                return
             client.sendall(LOGIN_ACCEPTED)
             while (command := _receive(client)) and command[0] == 3:
                 self._answer(client, command[1:].decode())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -15,7 +15,7 @@ from services.recovery.export.statements import Query
 from services.shared.mysql.binlog import GTIDS, Kind, listed_earlier_gtids
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, literal
-from services.shared.mysql.errors import AccessDenied, PrivilegeMissing
+from services.shared.mysql.errors import AccessDenied, ConnectionLost, PrivilegeMissing
 from services.shared.mysql.extra_transactions import find_missing_by_writer, newest_by_server
 from services.shared.mysql.privileges import Task, grant_statement, required_privileges
 from services.shared.runtime.clock import utc_now
@@ -23,6 +23,9 @@ from services.shared.topology.gtid import GtidSet, MysqlGtidSet, abbreviated
 from services.shared.topology.key import InstanceKey
 
 _STATEMENT_LIMIT: Final = timedelta(seconds=10)
+_LOGINS: Final = 4
+"""A fence spares primacy's sessions, but not one that is still logging in. On a fenced MariaDB replica, each start of
+replication ends such sessions twice, and that follows every rejoin."""
 
 
 @contextmanager
@@ -30,11 +33,18 @@ def connected(server: InstanceKey, settings: ConnectionSettings) -> Iterator[Mys
     """Open a session for reading, with times in UTC and a time limit for each statement."""
     wait = 2 * _STATEMENT_LIMIT
     settings = replace(settings, statement_limit=_STATEMENT_LIMIT, read_timeout=wait, write_timeout=wait)
-    connection = MysqlConnection.connect(server, replace(settings, program_name="primacy-export"))
+    connection = _log_in(server, replace(settings, program_name="primacy-export"))
     try:
         yield connection
     finally:
         connection.quit()
+
+
+def _log_in(server: InstanceKey, settings: ConnectionSettings) -> MysqlConnection:
+    for _ in range(_LOGINS - 1):
+        with suppress(ConnectionLost):
+            return MysqlConnection.connect(server, settings)
+    return MysqlConnection.connect(server, settings)
 
 
 @dataclass(frozen=True, slots=True)
