@@ -16,6 +16,7 @@ from google.protobuf import duration_pb2
 
 from services.ctl.failure import CtlError, Exit
 from services.shared.runtime.clock import wall_now
+from services.shared.runtime.config.nodes import NodeAddress
 from services.shared.runtime.config.values import parse_duration, parse_time, read_secret
 from services.shared.runtime.rpc.requests import SERVER_FIELDS
 from services.shared.runtime.system import new_uuid
@@ -56,6 +57,7 @@ ForceOption = Annotated[
     ),
 ]
 SkipHooksOption = Annotated[bool, typer.Option("--skip-hooks", help="Skip all hooks except fencing hooks.")]
+NodeArgument = Annotated[str, typer.Argument(metavar="HOST[:PORT]", help="Any node of the group.")]
 
 
 def parse_instance(text: str) -> InstanceKey:
@@ -165,3 +167,10 @@ def password_of(user: str, file: Path | None, usage: str) -> str:
         return read_secret(file)
     except OSError as error:
         raise CtlError(f"cannot read {file}: {error.strerror}", Exit.USAGE) from None
+
+
+def parse_node(text: str) -> NodeAddress:
+    try:
+        return NodeAddress.parse(text)
+    except ValueError as error:
+        raise CtlError(str(error), Exit.USAGE) from None

@@ -608,7 +608,7 @@ async def leader_first(suite: Suite) -> tuple[NodeAddress, ...]:
     return union(leading or filter(None, (node_of(status.leader) for status in statuses.values())), current)
 
 
-async def get_health(suite: Suite, cluster: str) -> health_pb2.GetHealthResponse:
+async def get_health(suite: Suite, cluster: str, *, is_basic: bool = False) -> health_pb2.GetHealthResponse:
     """Return the health of one cluster, or of all if it is empty, or raise `CtlError`."""
 
     async def get_page(request: health_pb2.GetHealthRequest) -> health_pb2.GetHealthResponse:
@@ -617,13 +617,14 @@ async def get_health(suite: Suite, cluster: str) -> health_pb2.GetHealthResponse
             page.ClearField("fleet")  # Merging it would repeat the conditions of the group.
         return page
 
-    return await all_pages(get_page, health_pb2.GetHealthRequest(cluster=cluster))
+    view = health_pb2.HEALTH_VIEW_BASIC if is_basic else health_pb2.HEALTH_VIEW_UNSPECIFIED
+    return await all_pages(get_page, health_pb2.GetHealthRequest(cluster=cluster, view=view))
 
 
 async def get_cluster_names(suite: Suite) -> dict[str, str]:
     """Return the names of the clusters by UUID, as `primacy status` has them; empty if no node responds."""
     try:
-        return {cluster.cluster_id: cluster.name for cluster in (await get_health(suite, "")).clusters}
+        return {cluster.cluster_id: cluster.name for cluster in (await get_health(suite, "", is_basic=True)).clusters}
     except CtlError:
         return {}
 

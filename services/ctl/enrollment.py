@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+import sys
 from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPException, HTTPSConnection
@@ -29,6 +30,8 @@ from services.shared.runtime.security.enrollment import (
 
 _TIMEOUT_S: Final = 30.0
 _MAX_RESPONSE: Final = 4 << 20
+REDEEMERS: Final = {"join": "join", "login": "access login", "agent": "agent join", "router": "router join"}
+"""The command that redeems each kind of invitation."""
 
 
 class KeyRefused(CtlError):
@@ -128,3 +131,13 @@ def _request(node: NodeAddress, context: ssl.SSLContext, body: bytes | None) -> 
             f"the gateway at {where} does not respond ({shown(str(error))}); check the address and the firewall",
             Exit.UNAVAILABLE,
         ) from None
+
+
+def parse_token(token: str, command_name: str) -> Invitation:
+    try:
+        invitation = Invitation.parse(sys.stdin.read() if token == "-" else token)  # noqa: S105  It is no token.
+    except ValueError as error:
+        raise CtlError(f"--token: {error}", Exit.USAGE) from None
+    if invitation.command != command_name:
+        raise CtlError(f"--token: this token is for `primacy {REDEEMERS[invitation.command]}`", Exit.USAGE)
+    return invitation

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import enum
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 
@@ -38,3 +39,14 @@ class CtlError(Exception):
         self.violations = violations
         self.reason = reason
         self.exit_code = exit_code
+
+
+@contextlib.contextmanager
+def file_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        remedy = "; run this as root" if isinstance(error, PermissionError) else ""
+        raise CtlError(f"{error.filename}: {error.strerror}{remedy}", Exit.REFUSED) from None
+    except ValueError as error:
+        raise CtlError(str(error), Exit.REFUSED) from None

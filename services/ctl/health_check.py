@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import http.client
 import ssl
 from typing import Final
 
@@ -50,6 +49,8 @@ async def grpc_health(channel: grpc.aio.Channel, timeout_s: float, name: str = "
 
 def http_health(endpoint: str, timeout_s: float, tls: ssl.SSLContext | None = None) -> str:
     """Return `SERVING`, `NOT_SERVING` or `UNREACHABLE` for a gateway; blocks."""
+    import http.client  # Most callers need only gRPC.
+
     try:
         connection = (
             http.client.HTTPConnection(endpoint, timeout=timeout_s)

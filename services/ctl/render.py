@@ -33,10 +33,15 @@ class Renderer:
         """Print lines immediately; `clear`: clear the terminal first."""
         if clear and self._is_terminal:
             self._file.write("\x1b[2J\x1b[H")
-        for content in lines:
-            self._file.write("".join(map(self._styled, content)) + "\n")
+        self._file.write("".join([f"{self._text(content)}\n" for content in lines]))
         self._file.flush()
 
-    def _styled(self, span: Span) -> str:
-        text, code = printable(span.text), _STYLES[span.style]
-        return f"\x1b[{code}m{text}\x1b[0m" if code and text and self._has_colours else text
+    def _text(self, content: Line) -> str:
+        if self._has_colours:
+            return "".join(map(_coloured, content))
+        return printable("".join([span.text for span in content]))
+
+
+def _coloured(span: Span) -> str:
+    text, code = printable(span.text), _STYLES[span.style]
+    return f"\x1b[{code}m{text}\x1b[0m" if code and text else text

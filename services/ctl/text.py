@@ -9,11 +9,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from itertools import groupby
+from itertools import zip_longest
 from typing import Any, Final
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
+from msgspec import Struct
 
 from services.shared.wording import and_more
 
@@ -29,8 +30,7 @@ class Style(enum.Enum):
     BAD = "bad"
 
 
-@dataclass(frozen=True, slots=True)
-class Span:
+class Span(Struct, frozen=True):
     """A piece of text with one style. A line with a command is never broken, so that it can be copied."""
 
     text: str
@@ -44,13 +44,13 @@ Cell = str | Span | Line
 
 def line(*parts: Cell) -> Line:
     """Return a line from strings, spans and other lines."""
-    return tuple(span for part in parts for span in _spans(part))
-
-
-def _spans(part: Cell) -> Line:
-    if isinstance(part, str):
-        return (Span(part),)
-    return (part,) if isinstance(part, Span) else part
+    spans: list[Span] = []
+    for part in parts:
+        if isinstance(part, tuple):
+            spans += part
+        else:
+            spans.append(Span(part) if isinstance(part, str) else part)
+    return tuple(spans)
 
 
 strong: Final = partial(Span, style=Style.STRONG)
@@ -68,7 +68,7 @@ def plain(text: Line) -> str:
 
 def width(text: Line) -> int:
     """Return the number of characters of a line."""
-    return sum(len(span.text) for span in text)
+    return sum([len(span.text) for span in text])
 
 
 def indent(lines: Sequence[Line], by: int = 2) -> list[Line]:
@@ -93,12 +93,15 @@ def _wrapped(content: Line, hang: int) -> Iterator[Line]:
         yield content
         return
     text = "".join(span.text for span in content)
-    styles = [span.style for span in content for _ in span.text]
     margin = " " * (len(text) - len(text.lstrip(" ")) + hang)
 
     def part(start: int, end: int) -> Line:
-        runs = groupby(range(start, end), key=styles.__getitem__)
-        return line(margin if start else "", *(Span("".join(text[at] for at in run), style) for style, run in runs))
+        spans, offset = [Span(margin if start else "")], 0
+        for span in content:
+            if piece := span.text[max(0, start - offset) : max(0, end - offset)]:
+                spans.append(Span(piece, span.style))
+            offset += len(span.text)
+        return tuple(spans)
 
     start = end = 0
     for word in _WORD.finditer(text):
@@ -137,15 +140,16 @@ def one_screen(head: Sequence[Line], lists: Mapping[str, Sequence[Line]], foot: 
 def columns(rows: Sequence[Sequence[Cell]], gap: int = 2) -> list[Line]:
     """Return rows as lines with aligned cells; the last cell of a row is not padded."""
     cells = [[line(cell) for cell in row] for row in rows]
-    count = max((len(row) for row in cells), default=0)
-    widths = [max((width(row[i]) for row in cells if i < len(row) - 1), default=0) for i in range(count)]
-    return [_padded(row, widths, gap) for row in cells]
+    widths = [list(map(width, row[:-1])) for row in cells]
+    widest = [max(column) + gap for column in zip_longest(*widths, fillvalue=0)]
+    return [_padded(row, own, widest) for row, own in zip(cells, widths, strict=True)]
 
 
-def _padded(row: Sequence[Line], widths: Sequence[int], gap: int) -> Line:
-    *padded, last = row
-    pads = (" " * (widths[i] - width(cell) + gap) for i, cell in enumerate(padded))
-    return line(*(part for cell, pad in zip(padded, pads, strict=True) for part in (cell, pad)), last)
+def _padded(row: Sequence[Line], widths: Sequence[int], widest: Sequence[int]) -> Line:
+    spans: list[Span] = []
+    for cell, own, wanted in zip(row, widths, widest, strict=False):
+        spans += (*cell, Span(" " * (wanted - own)))
+    return (*spans, *row[-1])
 
 
 def shortened(text: str, limit: int = 48) -> str:

@@ -10,6 +10,7 @@ code.
 | `None` | an absent field, an empty endpoint, or `…_UNSPECIFIED` |
 | `datetime` in UTC, `timedelta` | `Timestamp`, `Duration` |
 | `int` in milliseconds | `Timestamp`, `Duration` |
+| `InstanceKey` | `host:port` |
 | `tuple[…, ...]` | a repeated field |
 | an enum member `OFF` | `THREAD_STATE_OFF` |
 | a dataclass or `Value` | a message, in the same way |
@@ -32,6 +33,8 @@ from google.protobuf.descriptor import EnumDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 from msgspec import Struct, structs
+
+from services.shared.topology.key import InstanceKey, key_of
 
 ValueT = TypeVar("ValueT")
 MessageT = TypeVar("MessageT", bound=Message)
@@ -92,6 +95,7 @@ def milliseconds_to_duration(milliseconds: int) -> duration_pb2.Duration:
 _known: dict[type, Pair] = {
     datetime: (_time_fields, time_from_proto),
     timedelta: (_duration_fields, duration_from_proto),
+    InstanceKey: (str, key_of),
 }
 _MILLISECONDS: Final[dict[str, Pair]] = {
     "Timestamp": (milliseconds_to_time, timestamp_pb2.Timestamp.ToMilliseconds),

@@ -10,8 +10,7 @@ import typer
 
 from services.ctl.arguments import password_of
 from services.ctl.client import GET_STATUS, members
-from services.ctl.commands.setup import file_errors
-from services.ctl.failure import CtlError, Exit
+from services.ctl.failure import CtlError, Exit, file_errors
 from services.ctl.node_files import NodeFiles, accounts_script
 from services.ctl.session import CommandSession, Output, command
 from services.ctl.text import line

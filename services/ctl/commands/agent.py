@@ -11,10 +11,12 @@ from primacy.consensus.v1.registry_pb2 import DeleteKnownAgentRequest
 
 from services.agent.settings import DATA_DIR, ServerSettings, settings_file
 from services.ctl.agent_files import UNIT, JoinedAgent, Permissions, configured_servers, set_up_agent
+from services.ctl.arguments import NodeArgument, parse_node
 from services.ctl.commands.database_host import AllowCopyOption, AllowOptionFileOption
 from services.ctl.commands.registry.requests import InstanceArgument, item_command
-from services.ctl.commands.setup import NodeArgument, TokenOption, file_errors, parse_node, parse_token
-from services.ctl.failure import CtlError, Exit
+from services.ctl.commands.setup import TokenOption
+from services.ctl.enrollment import parse_token
+from services.ctl.failure import CtlError, Exit, file_errors
 from services.ctl.local_servers import find_servers, mariadb_ports
 from services.ctl.session import Output, command
 

@@ -24,10 +24,8 @@ from services.ctl.certificates import (
 )
 from services.ctl.client import ACCESS
 from services.ctl.commands.access import ReasonOption, origin
-from services.ctl.commands.setup import file_errors
 from services.ctl.encrypted_keys import PassphraseOption, read_passphrase
-from services.ctl.failure import CtlError, Exit
-from services.ctl.node_files import NodeFiles
+from services.ctl.failure import CtlError, Exit, file_errors
 from services.ctl.session import CommandSession, Output, command
 from services.ctl.text import good, line, strong
 from services.ctl.views.access import SHOWN_DIGITS, certificate_lines
@@ -181,6 +179,8 @@ def restore_keys(
     """Give this node its secrets again, after unpacking a backup and before `primacy node force-new-group`."""
     if (passphrase_file is not None) == new_authority:
         raise CtlError("give the --passphrase-file of the backup, or else --new-authority", Exit.USAGE)
+    from services.ctl.node_files import NodeFiles  # It imports the settings of all services.
+
     with file_errors():
         files = NodeFiles.of(None)
         if passphrase_file is None:

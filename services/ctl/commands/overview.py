@@ -15,7 +15,7 @@ from primacy.topology.v1 import topology_pb2
 from services.ctl.arguments import OnlyClusterArgument, SinceOption, UntilOption, parse_period
 from services.ctl.client import DISCOVERY, Api, Suite, get_cluster_names, get_health
 from services.ctl.failure import CtlError, Exit
-from services.ctl.output import all_pages
+from services.ctl.output import OutputFormat, all_pages
 from services.ctl.session import CommandSession, OptionGroup, command
 from services.ctl.views.overview import cluster_table_lines, report_lines, role_of, server_table_lines
 from services.shared.mapping import time_to_proto
@@ -88,7 +88,7 @@ async def list_clusters(session: CommandSession[Clusters], wanted: ServerFilter)
     is in the site east.
     """
     health, discovered = await asyncio.gather(
-        get_health(session.suite, ""),
+        get_health(session.suite, "", is_basic=session.output is OutputFormat.TEXT),
         session.suite.all(DISCOVERY, lambda stub: stub.ListClusters, discovery_pb2.ListClustersRequest()),
     )
     clusters = sorted(health.clusters, key=lambda cluster: cluster.name)

@@ -23,14 +23,12 @@ from primacy.recovery.v1.health_pb2 import (
     PreviewProxysqlResponse,
 )
 
-from services.ctl.arguments import parse_seconds, password_of
+from services.ctl.arguments import NodeArgument, parse_node, parse_seconds, password_of
 from services.ctl.client import DISCOVERY, HEALTH, Suite, known_nodes
-from services.ctl.commands.setup import NodeArgument, file_errors, parse_node, parse_token
-from services.ctl.enrollment import enroll_file
-from services.ctl.failure import CtlError, Exit
+from services.ctl.enrollment import enroll_file, parse_token
+from services.ctl.failure import CtlError, Exit, file_errors
 from services.ctl.output import OutputFormat, json_line
 from services.ctl.session import CommandSession, OptionGroup, Output, command
-from services.ctl.settings import CtlSettings
 from services.ctl.systemd import has_unit, systemctl
 from services.ctl.text import good, line, strong
 from services.ctl.views.haproxy import (
@@ -51,7 +49,7 @@ from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.values import parse_host_port
 from services.shared.runtime.private_files import replace_file
-from services.shared.topology.convert import key_from_proto
+from services.shared.topology.key import key_of
 
 _DIRECTORY: Final = Path("/etc/haproxy")
 _UNIT: Final = "haproxy.service"
@@ -151,6 +149,8 @@ def join(
     )
 
     async def read_group() -> tuple[list[RoutedCluster], tuple[str, ...]]:
+        from services.ctl.settings import CtlSettings
+
         settings = CtlSettings(tls_ca_file=ca_file, tls_cert_file=certificate, tls_key_file=key_file)
         async with Suite((node,), _CALL_S, settings) as suite:
             return await _clusters_and_gateways(suite, options.clusters)
@@ -366,5 +366,5 @@ async def _cluster(suite: Suite, name: str) -> RoutedCluster:
     if not snapshot.clusters:
         raise CtlError(f"unknown cluster {name}", Exit.NOT_FOUND)
     cluster = snapshot.clusters[0]
-    endpoints = sorted(key_from_proto(instance.endpoint) for instance in snapshot.instances)
+    endpoints = sorted(key_of(instance.endpoint) for instance in snapshot.instances)
     return RoutedCluster(cluster.alias or cluster.cluster_id, tuple(endpoints))

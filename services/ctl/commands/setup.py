@@ -9,7 +9,7 @@ import socket
 import sys
 import time
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -20,13 +20,13 @@ from cryptography import x509
 from primacy.consensus.v1 import consensus_pb2, primary_pb2, registry_pb2, state_pb2, state_pb2_grpc
 
 from services.ctl.agent_files import JoinedAgent, configured_data_dir, configured_servers, set_up_agent
-from services.ctl.arguments import parse_endpoint, parse_span
+from services.ctl.arguments import NodeArgument, parse_endpoint, parse_node, parse_span
 from services.ctl.certificates import RoleOption, check_name, parse_grant
 from services.ctl.client import GET_STATUS, GROUP, PRIMARIES, REGISTRY, Api, CallFailed, Suite, leader_first, members
 from services.ctl.commands.database_host import AccountOptions, AgentOptions, AgentPlan, known_endpoints
 from services.ctl.commands.status import node_status
-from services.ctl.enrollment import enroll_file
-from services.ctl.failure import CtlError, Exit
+from services.ctl.enrollment import REDEEMERS, enroll_file, parse_token
+from services.ctl.failure import CtlError, Exit, file_errors
 from services.ctl.health_check import NOT_SERVING, SERVING
 from services.ctl.local_servers import require_failover_settings
 from services.ctl.node_files import NodeFiles, NodeIdentity, short_address
@@ -72,10 +72,7 @@ _LOOPBACK_REMEDY: Final = (
     "all seeds are on loopback, and so is this node. For a group on several hosts, stop the node, remove its "
     "configuration and its data, and name the servers as the other hosts reach them."
 )
-_REDEEMERS: Final = {"join": "join", "login": "access login", "agent": "agent join", "router": "router join"}
-"""The command that redeems each kind of invitation."""
 
-NodeArgument = Annotated[str, typer.Argument(metavar="HOST[:PORT]", help="Any node of the group.")]
 TokenOption = Annotated[
     str, typer.Option(help="From `primacy init` or `primacy access invite`; - reads standard input.")
 ]
@@ -523,7 +520,7 @@ def _parse_host(text: str) -> str:
 async def _invite(
     suite: Suite, kind: str, expires: str, user: str = "", role: str = ""
 ) -> tuple[str, registry_pb2.JoinToken]:
-    """Return a new token of a kind in `_REDEEMERS`, and the group's record of it."""
+    """Return a new token of a kind in `REDEEMERS`, and the group's record of it."""
     assert suite.settings is not None
     invitation = Invitation(kind, authority_pin(suite.settings.tls_files[0].read_bytes()))
     request = state_pb2.CreateJoinTokenRequest(
@@ -664,29 +661,12 @@ def _not_started(node: NodeIdentity, *, is_incomplete: bool) -> Line:
 
 def _redeeming_command(kind: str, address: str, token: str) -> str:
     placeholder = {"join": " --site SITE", "router": " CLUSTER"}.get(kind, "")
-    return f"primacy {_REDEEMERS[kind]} {address}{placeholder} --token {token}"
+    return f"primacy {REDEEMERS[kind]} {address}{placeholder} --token {token}"
 
 
 def _value(files: NodeFiles, node: NodeIdentity, serving: bool, agent: JoinedAgent | None) -> NodeSetUp:
     value = NodeSetUp(node=node.name, address=node.address_text, config_file=str(files.config_file), serving=serving)
     return value if agent is None else {**value, "agent": agent}
-
-
-def parse_node(text: str) -> NodeAddress:
-    try:
-        return NodeAddress.parse(text)
-    except ValueError as error:
-        raise CtlError(str(error), Exit.USAGE) from None
-
-
-def parse_token(token: str, command_name: str) -> Invitation:
-    try:
-        invitation = Invitation.parse(sys.stdin.read() if token == "-" else token)  # noqa: S105  It is no token.
-    except ValueError as error:
-        raise CtlError(f"--token: {error}", Exit.USAGE) from None
-    if invitation.command != command_name:
-        raise CtlError(f"--token: this token is for `primacy {_REDEEMERS[invitation.command]}`", Exit.USAGE)
-    return invitation
 
 
 def _local_address(neighbours: Sequence[str]) -> str:
@@ -696,14 +676,3 @@ def _local_address(neighbours: Sequence[str]) -> str:
         raise CtlError(
             f"no route to {error.filename} ({error.strerror}): correct it, or give --address", Exit.USAGE
         ) from None
-
-
-@contextlib.contextmanager
-def file_errors() -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        remedy = "; run this as root" if isinstance(error, PermissionError) else ""
-        raise CtlError(f"{error.filename}: {error.strerror}{remedy}", Exit.REFUSED) from None
-    except ValueError as error:
-        raise CtlError(str(error), Exit.REFUSED) from None

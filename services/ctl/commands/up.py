@@ -22,9 +22,8 @@ from primacy.recovery.v1 import recovery_pb2
 from services.ctl.arguments import parse_instance
 from services.ctl.client import RECOVERY, Suite, load_ctl_settings
 from services.ctl.commands.recoveries import ended
-from services.ctl.commands.setup import file_errors
 from services.ctl.configuration import configured_mode, mistakes
-from services.ctl.failure import CtlError, Exit
+from services.ctl.failure import CtlError, Exit, file_errors
 from services.ctl.node_files import NodeFiles
 from services.ctl.session import Output, command
 from services.ctl.settings import CtlSettings

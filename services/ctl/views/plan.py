@@ -40,7 +40,7 @@ from services.shared.mysql.option_file import SECTION
 from services.shared.mysql.settable import SETTABLE
 from services.shared.narration.loss import name_loss
 from services.shared.narration.recoveries import summarize_change
-from services.shared.topology.convert import key_from_proto
+from services.shared.topology.key import key_of
 from services.shared.wording import quoted
 
 T = TypeVar("T")
@@ -587,7 +587,7 @@ def errant_lines(
     """Return the replicas whose errant transactions are known or may exist, and findings about other servers."""
     if not instances and not findings:
         return [line("no server has errant transactions")]
-    ordered = sorted(instances, key=lambda instance: key_from_proto(instance.endpoint))
+    ordered = sorted(instances, key=lambda instance: key_of(instance.endpoint))
     rows = [(endpoint_text(instance.endpoint), _errant(instance)) for instance in ordered]
     rows += [
         (endpoint_text(finding.instance), line(bad(finding.gtid_set), f"  {finding_name(finding)}"))

@@ -10,7 +10,6 @@ from primacy.advice.v1 import advice_pb2 as pb
 from services.shared.advice import advice as values
 from services.shared.advice.advice import Advice, AdviceStep, Option
 from services.shared.mapping import Pair, convert_with, mapping
-from services.shared.topology import convert as _endpoints  # noqa: F401  It registers their conversion.
 
 _KINDS: Final[Mapping[type[Any], str]] = {
     values.Request: "request",

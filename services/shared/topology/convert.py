@@ -10,7 +10,7 @@ from typing import Final
 from primacy.discovery.v1 import discovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
-from services.shared.mapping import convert_with, enum_mapping, mapping, time_from_proto, time_to_proto
+from services.shared.mapping import enum_mapping, mapping, time_from_proto, time_to_proto
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, Upstream
 from services.shared.topology.drift import Drift
 from services.shared.topology.instance import Instance, PromotionRule
@@ -28,7 +28,6 @@ def key_to_proto(key: InstanceKey | None) -> str:
 
 
 key_from_proto: Final = key_of
-convert_with(InstanceKey, key_to_proto, key_from_proto)
 
 flavor_to_proto, flavor_from_proto = enum_mapping(Flavor, pb.Flavor.DESCRIPTOR)
 rule_to_proto, rule_from_proto = enum_mapping(PromotionRule, pb.PromotionRule.DESCRIPTOR, PromotionRule.NEUTRAL)

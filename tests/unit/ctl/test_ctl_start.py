@@ -43,8 +43,23 @@ def test_lists_and_suggestions_import_no_command(typed: str, expected: str) -> N
     assert not {name for name in modules if name.startswith(("services.ctl.commands.", "grpc", "google.protobuf"))}
 
 
-@pytest.mark.parametrize("command", ["status", "topology"])
-def test_frequent_commands_do_not_import_slow_packages(command: str) -> None:
+_SLOW = ("pydantic", "rich", "pymysql", "sqlalchemy", "services.recovery", "services.ctl.commands.change")
+
+
+@pytest.mark.parametrize(
+    ("command", "most"),
+    [
+        ("status", 76),
+        ("topology", 90),
+        ("history", 74),
+        ("policy show", 84),
+        ("router haproxy", 57),
+        ("access certs list", 57),
+    ],
+)
+def test_reading_commands_import_few_modules(command: str, most: int) -> None:
     _, modules = run_and_list_modules(f"{command} --help")
 
-    assert not {"pydantic", "pydantic_settings", "rich", "services.ctl.commands.change"} & modules
+    assert not {name for name in modules if name.startswith(_SLOW)}
+    assert len({name for name in modules if name.startswith("services.")}) <= most
+    assert "services.shared.topology.convert" not in modules or command in ("topology", "policy show")
