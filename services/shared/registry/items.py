@@ -221,7 +221,11 @@ class Registry:
             result[key] if (instance := snapshot.instances[key]) is old.get(key) else self.on(instance, now)
             for key in self._concerned(snapshot)
         ]
-        return snapshot.with_instances(concerned) if concerned else snapshot
+        return (
+            snapshot.with_instances((), renewed={instance.key: instance for instance in concerned})
+            if concerned
+            else snapshot
+        )
 
     @cached_property
     def _scopes(self) -> tuple[frozenset[str], frozenset[InstanceKey]]:

@@ -111,7 +111,7 @@ class TopologySnapshot:
         """Return the snapshot with newer readings of some instances, without removed ones, and with changed facts.
 
         Args:
-            renewed: Newer readings in which only times and positions differ, so that the indexes stay as they are.
+            renewed: Instances with the same place in each index, such as those with only newer times and positions.
         """
         newer = {instance.key: instance for instance in changed}
         kept = (
@@ -122,8 +122,9 @@ class TopologySnapshot:
         snapshot = replace(self, instances={**kept, **(renewed or {}), **newer}, **facts)
         changes = [(self.instances.get(key), newer.get(key)) for key in newer.keys() | removed]
         if len(changes) <= _FEW + len(kept) // 10:  # Otherwise it is faster to rebuild the indexes.
-            known = vars(self)
-            vars(snapshot).update({name: _moved(name, known[name], changes) for name in _PLACES if name in known})
+            # Dry runs derive many snapshots from one. Its indexes are built once here, and not in each of those.
+            names = [name for name in _PLACES if name in vars(self) or len(kept) > _LARGE]
+            vars(snapshot).update({name: _moved(name, getattr(self, name), changes) for name in names})
         return snapshot
 
 
@@ -131,6 +132,7 @@ Index = Mapping[object, frozenset[InstanceKey]]
 """Keys of instances by a property that several of them may have."""
 
 _FEW: Final = 10
+_LARGE: Final = 100
 _PLACES: Final[Mapping[str, Callable[[Instance], Iterable[object]]]] = {
     "_replicas": lambda instance: instance.sources,
     "_names": lambda instance: (*instance.other_endpoints, *filter(None, [instance.address])),

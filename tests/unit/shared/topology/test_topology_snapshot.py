@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
+
 from hypothesis import given
 from hypothesis import strategies as st
+from primacy.consensus.v1 import registry_pb2
+from primacy.topology.v1 import topology_pb2
 
+from services.shared.registry.items import Registry
 from services.shared.topology.channel import ReplicationChannel
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, SnapshotChanges, TopologySnapshot
 from services.shared.topology.value import altered
@@ -69,3 +74,17 @@ def test_changes_that_are_collected_make_the_same_snapshot(
     assert collected.snapshot == snapshot
     assert found_in(collected.snapshot) == found_in(snapshot)
     assert collected.snapshot is collected.snapshot
+
+
+def test_snapshots_that_are_derived_from_a_large_one_share_its_indexes() -> None:
+    servers = [Instance(InstanceKey(f"db{number}", 3306), server_uuid=f"u{number}") for number in range(300)]
+    fleet = TopologySnapshot(instances={server.key: server for server in servers})
+    rules = {
+        server.key: registry_pb2.InstancePromotionRule(rule=topology_pb2.PROMOTION_RULE_PREFER) for server in servers
+    }
+
+    dry_run = fleet.with_instances([altered(servers[0], read_only=True)])
+    with_rules = Registry(rules=rules).over(fleet, datetime.now(UTC))
+
+    assert with_rules.instances[servers[1].key].promotion_rule is PromotionRule.PREFER
+    assert dry_run.find_by_uuid("u1") is with_rules.find_by_uuid("u1") is fleet.find_by_uuid("u1")
