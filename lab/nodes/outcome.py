@@ -14,6 +14,7 @@ from lab import Fleet, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.suite import Suite, SuiteNode
+from services.shared.registry.durability import NO_FALLBACK
 from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 
@@ -161,6 +162,21 @@ async def is_strict_in_force(node: SuiteNode) -> bool:
     """Return whether the registry records that strict durability has taken effect in the only cluster."""
     listed = await node.registry.ListDurabilityStates(registry_pb2.ListDurabilityStatesRequest(), timeout=5)
     return any(state.strict for state in listed.durability_states)
+
+
+async def await_protection(suite: Suite) -> None:
+    """Wait until the leader has read the only primary under strict durability, and no reconciliation is running."""
+
+    async def is_protected() -> bool:
+        leader = await suite.leader()
+        (published,) = (await leader.primaries()).values()
+        semi_sync = (await leader.instances())[published.endpoint].semi_sync
+        waits = semi_sync.source_enabled and semi_sync.timeout.ToTimedelta() >= NO_FALLBACK
+        is_at_rest = all(recovery.HasField("end_time") for recovery in await leader.recoveries())
+        return waits and is_at_rest and await is_strict_in_force(leader)
+
+    await eventually(is_protected, within=90, retry_on=grpc.aio.AioRpcError, message=suite.logs)
+    await suite.caught_up()
 
 
 def counts_as_healthy(cluster: health_pb2.ClusterHealth) -> bool:

@@ -7,6 +7,7 @@ for its end. A replica that already has another source than the failed primary n
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -21,6 +22,7 @@ from services.recovery.execute.channels import why_not_applying
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, Work
+from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s, sleep
 from services.shared.topology.gtid import abbreviated
 from services.shared.topology.instance import Instance
@@ -32,6 +34,8 @@ _QUIET_S: Final = 0.1
 """A stopping IO thread that has received nothing for this long will receive nothing more: it checks for the stop
 request after each event.
 """
+_UNTIL_LAST_LOGIN_S: Final = 0.01
+"""In this time, a killed IO thread begins its last login."""
 
 
 def freeze(work: Work[FreezeCommand]) -> StepResult:
@@ -88,6 +92,7 @@ def _stopped(work: Work[FreezeCommand], state: Instance | None) -> Instance:
     nothing, and it would not obey a promotion either.
     """
     source = work.command.source
+    _shorten_last_login(work, state or work.instance)
     for _ in range(_STOPS):
         sender, stop = work.session.connection_id, _stop_of(work, state)
         try:
@@ -102,6 +107,22 @@ def _stopped(work: Work[FreezeCommand], state: Instance | None) -> Instance:
         if not state.may_receive_from(source) or (not ended and any(client.id == sender for client in work.clients())):
             return state
     raise StepFailed(f"it completed {work.sql(stop)[0]}, and reports that it still receives", (stop,))
+
+
+def _shorten_last_login(work: Work[FreezeCommand], replica: Instance) -> None:
+    """Kill the IO thread of MariaDB if its source is silent, so that the stop which follows takes no time.
+
+    A semi-synchronous thread logs in to its source once more before it ends, and waits at least a second for that. The
+    signal of `STOP SLAVE` interrupts this login, but only if it has already begun. MariaDB 11.4 sends no signal.
+    """
+    dialect, source = work.session.dialect, work.session.servers().instances.get(work.command.source)
+    is_silent = source is not None and source.reading.may_still_run
+    if not (dialect.mariadb and dialect.interrupts_connecting and is_silent and len(replica.channels) == 1):
+        return
+    with suppress(StatementFailed, PrivilegeMissing):  # The stop works without this.
+        receivers = [client.id for client in work.clients() if client.is_receiver]
+        if len(receivers) == 1 and work.session.kill(receivers[0], work.guard):
+            sleep(_UNTIL_LAST_LOGIN_S)
 
 
 def _at_rest(work: AnyWork, source: InstanceKey) -> Instance:

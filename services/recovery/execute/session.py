@@ -97,6 +97,7 @@ class Client:
         is_own: It uses the same account as the session that reads it.
         is_queued: It waits for the global read lock, before it has begun to write.
         awaits_lock: It waits to get the global read lock, or because another session has it.
+        is_receiver: It is an IO thread of MariaDB.
     """
 
     id: int
@@ -106,6 +107,7 @@ class Client:
     is_idle: bool
     is_queued: bool
     awaits_lock: bool
+    is_receiver: bool = False
 
 
 class ApplicationSession(NamedTuple):

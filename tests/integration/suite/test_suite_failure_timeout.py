@@ -10,8 +10,15 @@ import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Flavor, Lab
+from lab.accounts import rebuild_grants
 from lab.eventually import eventually
-from lab.nodes.outcome import assert_failed_over, ended_recovery, recovery_of, writable
+from lab.nodes.outcome import (
+    assert_failed_over,
+    await_protection,
+    ended_recovery,
+    recovery_of,
+    writable,
+)
 from lab.nodes.suite import Suite
 from lab.sockets import connects_from
 from lab.writer import Writer
@@ -23,6 +30,7 @@ pytestmark = [
         [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)],
     ),
 ]
+_IO_THREAD = "SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting for %% to send event'"
 
 
 async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
@@ -60,6 +68,23 @@ async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
         assert failover.start_time.ToDatetime(UTC) - fault_time > timedelta(seconds=5.5)
         assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE, failover.loss
         assert len(await replica.query("SELECT id FROM app.writes")) == 2
+
+
+async def test_only_io_threads_that_would_wait_for_a_vanished_primary_are_killed(lab, tmp_path, flavor):
+    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True)
+    if flavor is Flavor.MYSQL:
+        await fleet.primary.execute(*rebuild_grants(fleet.credentials))
+    async with Suite(fleet, tmp_path, nodes=1, default_timers=True) as suite:
+        await suite.settled(fleet)
+        await await_protection(suite)
+        for replica in fleet.replicas:
+            await replica.execute("SET GLOBAL log_output = 'TABLE'", "SET GLOBAL general_log = ON")
+        io_threads = [await replica.query(_IO_THREAD) for replica in fleet.replicas]
+        fleet.primary.vanish()
+        await assert_failed_over(suite, fleet, fleet.primary)
+    for replica, (io_thread,) in zip(fleet.replicas, io_threads, strict=True):
+        kills = await replica.query(f"SELECT 1 FROM mysql.general_log WHERE argument = 'KILL {io_thread['id']}'")
+        assert len(kills) == (flavor is Flavor.MARIADB and replica.version.startswith("10."))
 
 
 async def test_timeout_and_outage_count_from_the_last_sign_of_life(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:

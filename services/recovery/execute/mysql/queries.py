@@ -1034,6 +1034,7 @@ def _client(row: Row) -> Client:
         is_idle=row["command"] == "Sleep",
         is_queued=row["state"] == _QUEUED,
         awaits_lock=row["state"] in (*_LOCKING, commit_waits.BACKUP_LOCK),
+        is_receiver=row["command"] == "Slave_IO",
     )
 
 
