@@ -1,7 +1,7 @@
-"""What the default durability costs a commit, against `async`: `make bench NAME=commits [RUNS=10]`.
+"""What the default durability costs a commit, against the alternatives: `make bench NAME=commits [RUNS=10]`.
 
-For each flavour there are two clusters of three servers, each with one node: one has no policy, the other `async`. The
-same inserts run on both in turn, from 1 and from 16 clients.
+For each flavour there are three clusters of three servers: primacy without a policy, primacy with `async`, and Group
+Replication or Galera. The same inserts run on them in turn, from 1 and from 16 clients.
 """
 
 from __future__ import annotations
@@ -10,21 +10,18 @@ import asyncio
 import itertools
 import os
 import statistics
-import tempfile
 import time
 from collections import defaultdict
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from benchmarks.report import progress, report
-from lab import Flavor, Fleet, Lab, LabInstance
-from lab.accounts import rebuild_grants
+from benchmarks.systems import GALERA, GROUP_REPLICATION, System, running
+from lab import Flavor, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import is_strict_in_force
-from lab.nodes.suite import Suite
 
 BENCH: Final = "commits"
 _CLIENT_COUNTS: Final = (1, 16)
@@ -33,31 +30,26 @@ _ROW_IDS: Final = itertools.count(1)
 
 
 async def main() -> None:
-    for flavor in Flavor:
-        progress(f"starting two clusters of {flavor.value}")
+    for flavor, alternative in ((Flavor.MYSQL, GROUP_REPLICATION), (Flavor.MARIADB, GALERA)):
+        progress(f"starting three clusters of {flavor.value}")
+        systems = (System("async", flavor, nodes=1, is_tuned=True), System("default", flavor, nodes=1), alternative)
         async with AsyncExitStack() as stack:
-            fleets = {name: await _start(stack, flavor, name) for name in ("async", "default")}
+            clusters = {system.name: (await stack.enter_async_context(running(system))).servers for system in systems}
             figures = defaultdict[tuple[str, int, str], list[float]](list)
             runs = range(int(os.environ.get("RUNS") or "10"))
-            for _, clients, (name, fleet) in itertools.product(runs, _CLIENT_COUNTS, fleets.items()):
-                times_s = await asyncio.to_thread(_time_commits, fleet.primary, clients)
+            for _, clients, (name, servers) in itertools.product(runs, _CLIENT_COUNTS, clusters.items()):
+                times_s = await asyncio.to_thread(_time_commits, servers[0], clients)
                 figures["commit_ms", clients, name].append(statistics.median(times_s) * 1e3)
                 figures["commits_per_s", clients, name].append(len(times_s) / _RUN_S)
-                await fleet.caught_up()  # Else the replicas would take the processor from the other cluster.
+                # Else the replicas would take the processor from the next cluster.
+                await eventually(partial(_have_all_rows, servers), within=60)
         for (metric, clients, name), values in sorted(figures.items()):
-            report(BENCH, "insert", metric, values, flavor=flavor.value, clients=clients, durability=name)
+            report(BENCH, "insert", metric, values, flavor=flavor.value, clients=clients, system=name)
 
 
-async def _start(stack: AsyncExitStack, flavor: Flavor, durability: str) -> Fleet:
-    fleet = await (await stack.enter_async_context(Lab())).deploy("p -> r1 r2", flavor=flavor)
-    if flavor is Flavor.MYSQL:
-        await fleet.primary.execute(*rebuild_grants(fleet.credentials))
-    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="primacy-bench-")))
-    suite = await stack.enter_async_context(Suite(fleet, directory, nodes=1, asynchronous=durability == "async"))
-    await suite.settled(fleet)
-    if durability == "default":
-        await eventually(partial(is_strict_in_force, suite.node(1)), within=60, message=suite.logs)
-    return fleet
+async def _have_all_rows(servers: Sequence[LabInstance]) -> bool:
+    newest = [await server.query("SELECT MAX(id) FROM app.writes") for server in servers]
+    return all(rows == newest[0] for rows in newest)
 
 
 def _time_commits(primary: LabInstance, client_count: int) -> list[float]:

@@ -20,17 +20,15 @@ import itertools
 import math
 import os
 import signal
-import threading
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Final, TypeVar
 
-import pymysql
 from primacy.recovery.v1 import recovery_pb2
-from pymysql.cursors import DictCursor
 
+from benchmarks.application import Application, Connection
 from benchmarks.report import percentile, progress, report, report_value, table
 from lab import Flavor
 from lab.eventually import eventually
@@ -42,10 +40,7 @@ from lab.sites.server import connect
 BENCH: Final = "failover"
 FAULTS: Final = ("kill", "vanish")
 DEFAULT_TIMEOUT_S: Final = 6
-_STRICT_TIMEOUT_S: Final = 3
-_WRITING_S: Final = 1.5
-"""How long the application writes before a fault. A new leader opens its sessions at the replicas within a second."""
-_PAUSE_S: Final = 0.004
+_STRICT_TIMEOUT_S: Final = 2.5
 _PATIENCE_S: Final = 120
 _T = TypeVar("_T")
 
@@ -57,18 +52,18 @@ class Case:
     fault: str = "kill"
     durability: str = "default"
     rtt_ms: int = 0
-    timeout_s: int = _STRICT_TIMEOUT_S
+    timeout_s: float = _STRICT_TIMEOUT_S
 
     @property
     def policy(self) -> str:
         """The options of `primacy policy set`; empty = no policy."""
         options = [] if self.durability == "default" else [f"--durability {self.durability} --rebuild-automatically"]
         if self.timeout_s != _default_timeout_s(self.durability):
-            options.append(f"--failure-timeout {self.timeout_s}s")
+            options.append(f"--failure-timeout {self.timeout_s:g}s")
         return " ".join(options)
 
     def __str__(self) -> str:
-        fault = "kill -9" if self.fault == "kill" else f"host vanishes, failure timeout {self.timeout_s} s"
+        fault = "kill -9" if self.fault == "kill" else f"host vanishes, failure timeout {self.timeout_s:g} s"
         return f"{fault}, {self.durability}" + (f", sites {self.rtt_ms} ms apart" if self.rtt_ms else "")
 
 
@@ -83,7 +78,7 @@ class Figures:
 
 def cases_of_environment() -> dict[Case, int]:
     """Return each case that the variables select, with its number of runs."""
-    fault, timeout_s = os.environ.get("MODE") or "kill", int(os.environ.get("TIMEOUT_S") or 0)
+    fault, timeout_s = os.environ.get("MODE") or "kill", float(os.environ.get("TIMEOUT_S") or 0)
     if fault not in FAULTS:
         raise SystemExit(f"with RTT_MS, MODE={fault} is none of {', '.join(FAULTS)}")
     durabilities = (os.environ.get("DURABILITY") or "default").split(",")
@@ -95,7 +90,7 @@ def cases_of_environment() -> dict[Case, int]:
     return dict.fromkeys(cases, int(os.environ.get("RUNS") or "10"))
 
 
-def _default_timeout_s(durability: str) -> int:
+def _default_timeout_s(durability: str) -> float:
     return _STRICT_TIMEOUT_S if _is_strict(durability) else DEFAULT_TIMEOUT_S
 
 
@@ -106,8 +101,7 @@ def _is_strict(durability: str) -> bool:
 def published_cases(runs: int) -> dict[Case, int]:
     """Return the cases of the benchmarks page. Those that wait for a timeout get a third of the runs."""
     kills = (Case(), Case("kill", "strict", 20))
-    losses = (Case("vanish"), Case("vanish", "strict", 0, 2))
-    cases = dict.fromkeys(kills, runs) | dict.fromkeys(losses, math.ceil(runs / 3))
+    cases = dict.fromkeys(kills, runs) | {Case("vanish"): math.ceil(runs / 3)}
     return dict(sorted(cases.items(), key=lambda item: item[0].durability))  # The policy changes only once.
 
 
@@ -156,8 +150,13 @@ async def _run(sites: Sites, case: Case, clients: dict[str, Host], figures: Figu
     if not await sites.nodes[SITES.index(primary.site)].api.leads():
         await sites.require(f"node transfer {primary.site}")
         await _await(sites, lambda: _is_ready(sites, case))
+
+    def log_in(server: Server) -> Connection:
+        return connect(clients[primary.site], server.host.address, sites.credentials.app, _PATIENCE_S)
+
     with contextlib.ExitStack() as undo:
-        application = undo.enter_context(contextlib.closing(_Application(sites, clients[primary.site])))
+        application = Application(sites.servers, log_in, sites.ledger.row_ids)
+        undo.callback(application.close)
         if case.rtt_ms:
             undo.enter_context(sites.network.delayed(case.rtt_ms / 1000))
         await asyncio.to_thread(application.write_to, primary)
@@ -203,62 +202,6 @@ async def _await(sites: Sites, condition: Callable[[], Awaitable[_T]]) -> _T:
     except AssertionError:
         progress(f"logs: {sites.copy_logs(BENCH)}\n{(await sites.command('status')).out}")
         raise
-
-
-class _Application:
-    """Has a connection to each server, and records the rows that were acknowledged. Its methods block."""
-
-    def __init__(self, sites: Sites, host: Host) -> None:
-        self.acknowledged: set[int] = set()
-        self._row_ids = sites.ledger.row_ids
-        self._host, self._account = host, sites.credentials.app
-        self._connections = {server: self._connect(server) for server in sites.servers}
-
-    def _connect(self, server: Server) -> pymysql.Connection[DictCursor]:
-        return connect(self._host, server.host.address, self._account, _PATIENCE_S)
-
-    def write_to(self, primary: Server) -> None:
-        """Write for a while, and return right after an acknowledgement."""
-        end_s = time.monotonic() + _WRITING_S
-        while time.monotonic() < end_s:
-            time.sleep(_PAUSE_S)
-            self._insert(primary)
-
-    def await_successor(self, failed: Server) -> tuple[Server, float]:
-        """Try all other servers side by side; return the first that acknowledges a write, and the Unix time of that."""
-        acknowledgements: list[tuple[Server, float]] = []
-        has_ended = threading.Event()
-
-        def offer(server: Server) -> None:
-            while not has_ended.wait(_PAUSE_S):
-                with contextlib.suppress(*SQL_ERRORS):
-                    self._insert(server)
-                    acknowledgements.append((server, time.time()))
-                    has_ended.set()
-
-        others = [server for server in self._connections if server is not failed]
-        threads = [threading.Thread(target=offer, args=(server,), daemon=True) for server in others]
-        for thread in threads:
-            thread.start()
-        has_ended.wait(_PATIENCE_S)
-        has_ended.set()
-        for thread in threads:
-            thread.join()
-        assert acknowledgements, f"no server took a write within {_PATIENCE_S} s"
-        return acknowledgements[0]
-
-    def _insert(self, server: Server) -> None:
-        if not self._connections[server].open:
-            self._connections[server] = self._connect(server)
-        with self._connections[server].cursor() as cursor:
-            row = next(self._row_ids)
-            cursor.execute(f"INSERT INTO app.writes (id) VALUES ({row})")
-        self.acknowledged.add(row)
-
-    def close(self) -> None:
-        for connection in self._connections.values():
-            with contextlib.suppress(*SQL_ERRORS):
-                connection.close()
 
 
 if __name__ == "__main__":
