@@ -214,8 +214,8 @@ def _outages(lines: Sequence[Line]) -> Iterable[str]:
     yield "![The write outage after the host of the primary has vanished](../pictures/outage-vanish.svg)"
     yield (
         "- Under strict durability, the outage lasts until a replica has logged in to the new primary.\n"
-        "- When a host vanishes, most of the outage is the [failure timeout](failover.md#the-failure-timeout). It"
-        " begins with the first missed probe, up to a second after the fault.\n"
+        "- When a host vanishes, most of the outage is the [failure timeout](failover.md#the-failure-timeout). "
+        " MariaDB 11.4 and later need a second more.\n"
         "- A killed server closes its connections only after the kernel has freed its memory. These servers have less"
         " than 0.5 GB; for larger ones, [the agent](../reference/measurements.md#the-agent) saves that time."
     )

@@ -48,8 +48,8 @@ class ProbeCalls:
             on_long: Called when a routine probe has taken 100 times as long as usual.
             on_slow: Called when a routine probe counts as slow.
             on_hanging: Called when a routine probe counts as hanging.
-            failure_timeout_of: Returns the failure timeout of a primary, if a policy sets one. Below 2 s, the times of
-                its routine probes shrink in proportion.
+            failure_timeout_of: Returns the failure timeout of a primary. Below 2 s, the times of its routine probes
+                shrink in proportion.
         """
         self._settings = settings
         self._clock = clock

@@ -134,7 +134,7 @@ class DiscoverySettings(MysqlAccess):
     primary_poll: Internal[Duration] = timedelta(seconds=1)
     """Interval between two probes of a server that accepts writes, even if it does not respond, so that a hung or
     returned primary is detected sooner than with `poll`. With more than 300 primaries it grows. It shrinks with a
-    failure timeout below the default."""
+    failure timeout below 6 s, as under strict durability."""
     poll_jitter: Internal[float] = 0.1
     """Share of `poll` by which each interval varies, so that probes are spread evenly."""
     full_probe_period: Internal[Duration] = timedelta(seconds=60)

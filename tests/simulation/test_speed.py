@@ -216,6 +216,24 @@ def test_failure_timeout_of_one_second_replaces_a_vanished_primary_within_two(fl
     run(script, THREE, f"{STRICT} --failure-timeout 1s", flavor)
 
 
+@pytest.mark.parametrize("flavor", Flavor)
+def test_default_outlasts_network_outages_of_one_and_a_half_seconds_and_replaces_a_lost_host_in_three(flavor):
+    async def script(fleet):
+        primary = fleet.clusters[0].members[0]
+        await asyncio.sleep(10)
+        for tenths in range(5):  # Each begins at another point between two probes.
+            with fleet.world.cut(primary.host):
+                await asyncio.sleep(1.5)
+            await asyncio.sleep(3 + tenths / 10)
+        assert fleet.clusters[0].endpoint == primary.key
+        with fleet.world.cut(primary.host):
+            assert 2.2 < await outage_s(fleet) < 3
+
+    layout = replace(layout_of(flavor, "strict"), fleet_policy="", stock_channels=True)
+    outcome = play(Scenario(1, layout, has_default_durability=True, node_count=1), script=script)
+    assert not outcome.violations, outcome.report()
+
+
 def test_failure_timeout_of_one_second_needs_a_strict_durability() -> None:
     async def script(fleet: Fleet) -> None:
         command = "policy set fleet --failure-timeout 1s --reason test"
@@ -231,9 +249,7 @@ def test_reconciled_replicas_are_not_yet_reconnecting_when_a_vanished_primary_is
     async def script(fleet: Fleet) -> None:
         await asyncio.sleep(4)
         with fleet.world.cut(fleet.clusters[0].members[0].host):
-            assert (
-                await outage_s(fleet) < 4.5
-            )  # The failure timeout of a strict cluster, and one interval of the probes.
+            assert await outage_s(fleet) < 3.2  # The failure timeout of a strict cluster, and the failover.
 
     outcome = play(Scenario(1, replace(layout_of(flavor, "strict"), stock_channels=True)), script=script)
     assert not outcome.violations, outcome.report()

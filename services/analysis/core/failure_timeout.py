@@ -23,6 +23,9 @@ _CONNECT_TIME: Final = timedelta(seconds=1)
 failed attempt, a replica with default settings waits a minute even if the source is back."""
 _PROBE_GAP: Final = timedelta(seconds=3)
 """Longest usual time between two results for a silent primary. A timeout without probes proves nothing."""
+_MAX_UNWATCHED: Final = timedelta(milliseconds=250)
+"""How much of the time before the first missed probe may count. The server may have worked until that probe: on a node
+that was paused, or in a large fleet, the previous one is seconds old."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +61,15 @@ def _is_reset_for_all(reading: Reading, channels: Sequence[tuple[Instance, Repli
     return reading.failure_kind is FailureKind.LOST and bool(trying) and all(have_failed)
 
 
+def _find_start(server: Instance, replicas: Sequence[Instance], memory: Memory, missed_time: datetime) -> datetime:
+    """Return the last sign of life of a server: its last response, or the last thing that a replica has received."""
+    names, reading = (server.key, *server.other_endpoints), server.reading
+    seen_time = min(max(reading.last_seen_time or missed_time, missed_time - _MAX_UNWATCHED), missed_time)
+    # A server that shuts down still sends heartbeats, but serves no application.
+    contacts = (memory.last_contact(replica, names, seen_time) for replica in replicas if not reading.shutting_down)
+    return max(filter(None, contacts), default=seen_time)
+
+
 def failure_timeout_of(
     server: Instance, replicas: Sequence[Instance], memory: Memory, limits: AnalysisLimits, now: datetime
 ) -> FailureTimeout:
@@ -71,10 +83,7 @@ def failure_timeout_of(
     ]
     if reading.first_missed_time is None or not channels:
         return NOT_WAITING
-    contacts = (memory.last_contact(replica, names, reading.first_missed_time) for replica in replicas)
-    # A server that shuts down still sends heartbeats, but serves no application.
-    alive_time = None if reading.shutting_down else max(filter(None, contacts), default=None)
-    start_time = alive_time or reading.first_missed_time
+    start_time = _find_start(server, replicas, memory, reading.first_missed_time)
     # While no replica could be read, this node may have been isolated from a working cluster.
     end_time = start_time + timeout + min(memory.unread_for(replica, start_time) for replica, _ in channels)
 
@@ -102,6 +111,6 @@ def failure_timeout_of(
         waits_for,
         first_test_time if needs_test and now >= test_time else None,
         next((time for time in (test_time, end_time) if time > now), None),
-        alive_time,
+        start_time if start_time > reading.first_missed_time else None,
         is_refused or reading.was_refused,
     )

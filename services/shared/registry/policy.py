@@ -65,9 +65,9 @@ class WithoutObservers(enum.Enum):
 
 DEFAULT_DEGRADE_AFTER: Final = timedelta(seconds=5)
 _FAILURE_TIMEOUT: Final = timedelta(seconds=6)
-_STRICT_FAILURE_TIMEOUT: Final = timedelta(seconds=3)
-"""The default under a strict durability, where a needless failover loses nothing. It outlasts two missed heartbeats and
-a probe that times out, and leaves a gateway time to withdraw the primary."""
+_STRICT_FAILURE_TIMEOUT: Final = timedelta(seconds=2.5)
+"""The default under a strict durability, where a needless failover loses nothing. It outlasts two missed heartbeats,
+and a network outage of 1.5 s, after which the probe that began in its last moment still takes 0.5 s to fail."""
 MIN_LENIENT_TIMEOUT: Final = timedelta(seconds=2)
 """The shortest failure timeout unless a strict durability is in force: below it, a single slow probe decides. The usual
 deadlines of probes and periods of heartbeats are made for it."""

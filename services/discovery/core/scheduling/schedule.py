@@ -182,7 +182,7 @@ class Schedule:
     def _compute_primary_poll_ns(self, failure_timeout: timedelta | None) -> float:
         """Return the probe interval of a primary, which adds to the time needed to detect a failure.
 
-        A failure timeout below the default shortens it in proportion: half the timeout gives half the interval.
+        A failure timeout below 6 s shortens it in proportion: with 2.5 s, a primary is probed every 0.42 s.
         """
         share = 1.0 if failure_timeout is None else min(failure_timeout / _DEFAULT_FAILURE_TIMEOUT, 1.0)
         return self._intervals.primary_poll_ns * share

@@ -51,7 +51,7 @@ from services.discovery.core.topology.change import (
 from services.discovery.core.topology.endpoints import Endpoints, is_overtaken
 from services.discovery.core.topology.feed import DeltaMerger
 from services.discovery.core.topology.naming import DnsCache, LookupResult, Naming, is_resolved_elsewhere
-from services.shared.registry.items import FLEET, Registry, scopes_of
+from services.shared.registry.items import FLEET, Registry
 from services.shared.registry.policy import effective_policy
 from services.shared.topology.instance import Instance, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey, is_address
@@ -107,6 +107,7 @@ class Topology:
         self._stall_detector = StallDetector()
         self._shortfalls: dict[InstanceKey, tuple[Shortfall, ...]] = {}
         self._next_registry_change: datetime | None = None  # When the next downtime begins or ends.
+        self._failure_timeouts: dict[tuple[str, InstanceKey], timedelta] = {}  # Each probe of a primary needs one.
         self._left_over_channels = LeftOverChannels(self._graph, self._get_recorded_primary_uuid)
         self.instances: dict[InstanceKey, Instance] = {}
         self._keys_by_host_name: dict[str, dict[InstanceKey, None]] = {}  # Without IP addresses.
@@ -464,6 +465,7 @@ class Topology:
         """Apply the operators' new settings, such as downtimes and tags, to the affected servers."""
         old_registry, self._annotations.registry = self._annotations.registry, registry
         self._next_registry_change = registry.next_change(now)
+        self._failure_timeouts.clear()
         # If no item has changed, a downtime began or ended.
         scopes = set(registry.downtimes) if registry is old_registry else registry.scopes_changed_since(old_registry)
         cluster_ids = self._membership.cluster_ids if FLEET in scopes else {scope.cluster_id for scope in scopes}
@@ -560,12 +562,12 @@ class Topology:
         return self._membership.find_unread_primaries()
 
     def find_failure_timeout(self, key: InstanceKey) -> timedelta | None:
-        """Return how long a server may be silent before it counts as failed, or None if no policy sets a timeout."""
-        instance, policies = self.instances.get(key), self._annotations.registry.policies
-        for scope in scopes_of(instance.cluster_id, key) if instance is not None and policies else ():
-            if scope in policies and policies[scope].HasField("failure_timeout"):
-                return policies[scope].failure_timeout.ToTimedelta()
-        return None
+        """Return how long a server may be silent before it counts as failed, or None if the server is unknown."""
+        if (instance := self.instances.get(key)) is None:
+            return None
+        if (scope := (instance.cluster_id, key)) not in self._failure_timeouts:
+            self._failure_timeouts[scope] = effective_policy(self._annotations.registry, *scope).failure_timeout
+        return self._failure_timeouts[scope]
 
     def is_healthy(self, cluster_id: str) -> bool:
         """Return whether a cluster's primary is writable, the others replicate, and none shows a warning sign."""

@@ -1,4 +1,4 @@
-"""A primary misses its probes from second 1 on."""
+"""A primary responds until second 1, and misses its probes from then on."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def analyst() -> Analyst:
 def probe(
     analyst: Analyst, seconds: float, replica: Instance, number: int = 0, kind: FailureKind = FailureKind.TIMEOUT
 ) -> Finding:
-    reading = replace(failed_reading(seconds), first_missed_time=at(1), error_number=number, failure_kind=kind)
+    reading = replace(failed_reading(seconds, 1), first_missed_time=at(1), error_number=number, failure_kind=kind)
     analyst.take(
         a_topology(replace(a_primary(), reading=reading), replace(replica, reading=good_reading(seconds))), at(seconds)
     )
@@ -57,6 +57,29 @@ def test_silent_primary_is_dead_at_the_end_of_the_timeout(analyst: Analyst, numb
     assert "failure timeout of 6 s" in probe(analyst, 6.9, LOST, number).description
     assert analyst.next_tick() == at(7)
     analyst.tick(at(7))
+    assert analyst.findings()[0].actionable
+
+
+@pytest.mark.parametrize(
+    ("seen_s", "heartbeat_s", "end_s"),
+    [
+        pytest.param(9.9, 9, 15.9, id="its last response"),
+        pytest.param(9.8, 9.95, 15.95, id="a later heartbeat"),
+        pytest.param(3, 9, 15.75, id="not the time in which this node did not probe"),
+    ],
+)
+def test_timeout_counts_from_the_last_sign_of_life(analyst, seen_s, heartbeat_s, end_s):
+    def replica_at(seconds, heard_s):
+        replica = with_channel(a_replica(1, heartbeat=heard_s), between_transactions=True)
+        return replace(replica, reading=replace(good_reading(seconds), latency=timedelta()))
+
+    analyst.take(a_topology(a_primary(), replica_at(9, 9)), at(9))
+    for seconds in (12, 15.5):
+        reading = replace(failed_reading(seconds, seen_s), first_missed_time=at(10), failure_kind=FailureKind.TIMEOUT)
+        analyst.take(a_topology(replace(a_primary(), reading=reading), replica_at(seconds, heartbeat_s)), at(seconds))
+    assert not analyst.findings()[0].actionable
+    assert analyst.next_tick() == at(end_s)
+    analyst.tick(at(end_s))
     assert analyst.findings()[0].actionable
 
 
@@ -100,7 +123,7 @@ _WAITING = SemiSync(
 @pytest.mark.parametrize(
     ("policy", "semi_sync", "timeout_s"),
     [
-        ({"durability": Durability.STRICT}, _WAITING, 3),
+        ({"durability": Durability.STRICT}, _WAITING, 2.5),
         ({"durability": Durability.STRICT, "failure_timeout": timedelta(seconds=5)}, _WAITING, 5),
         ({"durability": Durability.STRICT}, replace(_WAITING, source_enabled=False), 6),
         ({"durability": Durability.STRICT}, replace(_WAITING, timeout=timedelta(seconds=10)), 6),
@@ -111,7 +134,7 @@ _WAITING = SemiSync(
     ],
 )
 def test_default_is_shorter_only_while_a_strict_durability_is_in_force(
-    analyst: Analyst, policy: dict[str, Any], semi_sync: SemiSync, timeout_s: int
+    analyst: Analyst, policy: dict[str, Any], semi_sync: SemiSync, timeout_s: float
 ) -> None:
     reading = replace(failed_reading(2), first_missed_time=at(1), failure_kind=FailureKind.TIMEOUT)
     primary = replace(a_primary(), reading=reading, semi_sync=semi_sync)
@@ -171,7 +194,7 @@ def test_counters_that_may_have_changed_before_the_failure_do_not_prolong_the_wa
 
 
 def test_time_in_which_no_replica_could_be_read_does_not_count(analyst: Analyst) -> None:
-    primary = replace(a_primary(), reading=replace(failed_reading(20), first_missed_time=at(1)))
+    primary = replace(a_primary(), reading=replace(failed_reading(20, 1), first_missed_time=at(1)))
     replica = replace(LOST, reading=replace(failed_reading(20), first_missed_time=at(3)))
     analyst.take(a_topology(primary, replica), at(20))
     assert [probe(analyst, seconds, LOST).actionable for seconds in (21, 24.9, 25)] == [False, False, True]

@@ -33,7 +33,7 @@ def policy_of(state=None, **values):
 def test_no_policy_means_strict_with_a_degradation_after_five_seconds():
     policy = policy_of(PROTECTED)
     assert (policy.durability, policy.loss_rule) == (Durability.STRICT, LossRule.LOSSLESS)
-    assert (policy.degrade_after, policy.failure_timeout) == (5 * SECOND, 3 * SECOND)
+    assert (policy.degrade_after, policy.failure_timeout) == (5 * SECOND, 2.5 * SECOND)
     assert policy.rebuild_unacknowledged
 
 
