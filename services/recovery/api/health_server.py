@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing
+from copy import deepcopy
 from typing import Any, Final
 
 import grpc
 from google.protobuf.field_mask_pb2 import FieldMask
+from primacy.consensus.v1.cluster_pb2 import TableResult
 from primacy.discovery.v1.discovery_pb2 import ListClustersRequest, ListClustersResponse
 from primacy.recovery.v1 import event_pb2, event_pb2_grpc, health_pb2, health_pb2_grpc
 from primacy.topology.v1.topology_pb2 import Cluster
@@ -21,6 +23,8 @@ from services.shared.runtime.errors import ClusterUnknown
 from services.shared.runtime.rpc.contract import LIST_CLUSTERS
 from services.shared.runtime.rpc.paging import MAX_PAGE_SIZE, page_of
 from services.shared.runtime.rpc.requests import words_from_request
+from services.shared.runtime.security.callers import current_caller
+from services.shared.runtime.security.roles import Role
 
 EVENT_SERVICE_NAME: Final = "primacy.recovery.v1.EventService"
 HEALTH_SERVICE_NAME: Final = "primacy.recovery.v1.HealthService"
@@ -75,6 +79,8 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
             del response.fleet.conditions[:]
             page = list(map(_in_basic_view, page))
         response.clusters.extend(page)
+        if not current_caller().role.includes(Role.OPERATOR):
+            _remove_row_keys(response.clusters)
         if request.with_routers:
             response.routers.extend(self._monitor.routers())
         if request.with_transactions_behind and request.cluster:
@@ -98,7 +104,7 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
         async with aclosing(self._monitor.watch()) as changes:
             async for change in changes:
                 if request.view == health_pb2.HEALTH_VIEW_FULL:
-                    yield change
+                    yield _without_row_keys(change)  # The console shows one stream to all its users.
                     continue
                 basic = health_pb2.WatchHealthResponse(
                     fleet=change.fleet,
@@ -107,6 +113,26 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
                 )
                 del basic.fleet.conditions[:]
                 yield basic
+
+
+def _without_row_keys(change: health_pb2.WatchHealthResponse) -> health_pb2.WatchHealthResponse:
+    """Return a change of health without the keys of rows that differ, as a copy if it has any."""
+    if not any(result.keys for result in _list_table_results(change.changed)):
+        return change
+    change = deepcopy(change)
+    _remove_row_keys(change.changed)
+    return change
+
+
+def _remove_row_keys(clusters: Iterable[health_pb2.ClusterHealth]) -> None:
+    """Keys are application data, such as e-mail addresses, so they are only for those who may start a verification."""
+    for result in _list_table_results(clusters):
+        result.ClearField("keys")
+
+
+def _list_table_results(clusters: Iterable[health_pb2.ClusterHealth]) -> Iterator[TableResult]:
+    verifications = (verification for cluster in clusters for verification in cluster.planned_work.verifications)
+    return (result for verification in verifications for result in verification.results)
 
 
 def _in_basic_view(cluster: health_pb2.ClusterHealth) -> health_pb2.ClusterHealth:

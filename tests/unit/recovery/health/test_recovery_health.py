@@ -21,7 +21,9 @@ from services.recovery.api.health_server import HealthServicer
 from services.recovery.clients.node_files import hook_problems
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
+from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.servers.record import ClusterRecord
+from services.recovery.core.model.verification import TableResult, Verification
 from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.health.accounts import ReplicationUser, find_account_problems, find_rejoin_problems
 from services.recovery.health.budget import Budget
@@ -36,6 +38,8 @@ from services.shared.advice.convert import advice_to_proto
 from services.shared.mysql.dialect import Dialect
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import LossRule, Mode, WithoutObservers
+from services.shared.runtime.security.callers import Caller, set_caller
+from services.shared.runtime.security.roles import Role as CallerRole
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import PromotionRule
@@ -258,6 +262,22 @@ async def test_watch_has_the_story_by_default_and_the_conditions_on_request() ->
     assert (basic.changed[0].name, basic.changed[0].story) == ("shop", full.changed[0].story)
     assert not [*basic.fleet.conditions, *basic.changed[0].conditions]
     assert len(full.changed[0].conditions) == 6
+
+
+@pytest.mark.parametrize(("role", "keys"), [(CallerRole.VIEWER, []), (CallerRole.OPERATOR, ["mail='ann'"])])
+async def test_keys_of_rows_are_shown_only_to_operators(role, keys) -> None:
+    scene = Scene()
+    result = TableResult("shop.users", differs=True, reason="rows differ", keys=("mail='ann'",))
+    verification = Verification(replica("a").key, P, "ann", NOW, results=(result,))
+    record = scene.state.primaries[CLUSTER]
+    scene.state.primaries[CLUSTER] = replace(record, planned_work=PlannedWork(verifications=(verification,)))
+    servicer = HealthServicer(scene.monitor, str, asyncio.sleep, asyncio.sleep, asyncio.sleep)
+
+    set_caller(Caller("ann", "", role))
+    (watched,) = (await anext(servicer.WatchHealth(pb.WatchHealthRequest(view=pb.HEALTH_VIEW_FULL), None))).changed
+    (read,) = (await servicer.GetHealth(pb.GetHealthRequest(), None)).clusters
+
+    assert [list(health.planned_work.verifications[0].results[0].keys) for health in (read, watched)] == [keys, []]
 
 
 @pytest.mark.parametrize(
