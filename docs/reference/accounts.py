@@ -8,14 +8,19 @@ from typing import Final
 
 from docs.reference.pages import WRITTEN_PAGES
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task, grant_statements, required_privileges
+from services.shared.mysql.privileges import (
+    INSTALLED_READER_TASKS,
+    INSTALLED_TASKS,
+    Task,
+    grant_statements,
+    required_privileges,
+)
 
 _ROOT: Final = Path(__file__).parents[2]
 GRANTING_FILES: Final = (*WRITTEN_PAGES, *sorted(_ROOT.glob("compose/mysql/*.sql")))
 
-_TASKS: Final = {"primacy_reader": READER_TASKS, "primacy": INSTALLED_TASKS}
+_TASKS: Final = {"primacy_reader": INSTALLED_READER_TASKS, "primacy": INSTALLED_TASKS}
 _OTHER_USERS: Final = {
-    Task.COMPARE_SCHEMA: "`primacy_reader`, optional",
     Task.REPLICATE: "`primacy_replication`",
     Task.DONATE: "`primacy_clone`",
     Task.ADMIT_HOSTS: "`primacy`, without `--account-host`",

@@ -29,7 +29,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.program import run_program
 from services.shared.mysql.account_hosts import as_account_hosts
 from services.shared.mysql.account_sql import account_statements, as_script
-from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task
+from services.shared.mysql.privileges import INSTALLED_READER_TASKS, INSTALLED_TASKS, Task
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.configuration import DATA_DIR, DROP_IN_DIRECTORY, ConfigFile, merge_tables
 from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, NodeAddress
@@ -253,7 +253,7 @@ class NodeFiles:
         managed = split_list(self.config.get("recovery", {}).get("managed_accounts", ()))
         accounts = [
             self._account(prefix, mysql[f"{prefix}user"], mysql[f"{prefix}password_file"], tasks)
-            for prefix, tasks in (("reader_", READER_TASKS), ("", INSTALLED_TASKS))
+            for prefix, tasks in (("reader_", INSTALLED_READER_TASKS), ("", INSTALLED_TASKS))
             if mysql[f"{prefix}user"]
         ]
         for prefix, user, imported_password, tasks in (

@@ -40,13 +40,22 @@ class Task(Enum):
 
 
 READER_TASKS: Final = (Task.PROBE, Task.LIST_EVENTS)
-"""The tasks of discovery's account."""
+"""The tasks that discovery's account must be able to do."""
+INSTALLED_READER_TASKS: Final = (*READER_TASKS, Task.COMPARE_SCHEMA)
+"""The tasks for which `primacy init` and the documentation grant it privileges."""
 RECOVERY_TASKS: Final = (*READER_TASKS, Task.RECOVER, Task.FENCE, Task.EXPORT, Task.PERSIST)
 """The tasks that recovery's account must be able to do."""
 COMMAND_TASKS: Final = (Task.INSTALL_PLUGINS, Task.PURGE, Task.CLONE)
 """The tasks that only some commands need."""
-INSTALLED_TASKS: Final = (*RECOVERY_TASKS, *COMMAND_TASKS, Task.RELAX_FLUSHING, Task.OPEN_MEMORY_TABLES)
-"""The tasks for which `primacy init` and the documentation grant it privileges.
+INSTALLED_TASKS: Final = (
+    *RECOVERY_TASKS,
+    Task.COMPARE_SCHEMA,
+    *COMMAND_TASKS,
+    Task.RELAX_FLUSHING,
+    Task.OPEN_MEMORY_TABLES,
+)
+"""The tasks for which `primacy init` and the documentation grant it privileges. It may also be discovery's account, and
+grants that account its privileges at a new address.
 
 `MOVE_EVENTS` and `INJECT_TAGGED` are left out, because their privileges exist only in some series of MySQL. The `GRANT`
 is replicated, and would stop a replica of another series: 8.4 refuses `SET_USER_ID` of 8.0.

@@ -16,8 +16,8 @@ from services.recovery.health.accounts import ReplicationUser, build_replication
 from services.shared.mysql.account_sql import account_statements
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.privileges import (
+    INSTALLED_READER_TASKS,
     INSTALLED_TASKS,
-    READER_TASKS,
     RECOVERY_TASKS,
     missing_privileges,
 )
@@ -88,11 +88,11 @@ async def test_one_script_creates_both_accounts_on_each_flavor(
 ) -> None:
     fleet = await lab.deploy("p -> r", flavor=flavor, version=version, version_for={"r": of_replica})
     await fleet.primary.execute(
-        *account_statements("reads@127.%", "it's", READER_TASKS),
+        *account_statements("reads@127.%", "it's", INSTALLED_READER_TASKS),
         *account_statements("changes@127.%", "it's", INSTALLED_TASKS),
     )
     await fleet.caught_up()
-    for server, (user, tasks) in product(fleet, (("reads", READER_TASKS), ("changes", INSTALLED_TASKS))):
+    for server, (user, tasks) in product(fleet, (("reads", INSTALLED_READER_TASKS), ("changes", INSTALLED_TASKS))):
         key = InstanceKey(server.host, server.port)
         with MysqlSession(key, ConnectionSettings(user, "it's", read_timeout=TIMEOUT)) as session:
             grants = [str(grant) for row in session.query("SHOW GRANTS", within=TIMEOUT)[0] for grant in row.values()]

@@ -402,8 +402,7 @@ ACCOUNT_RULES: Final = (
     Problem(
         "schema-grants",
         Impact.NOTE,
-        "primacy cannot compare triggers and view definitions, so it does not notice a replica that lacks a trigger; "
-        "the grant is optional, because TRIGGER also allows dropping triggers",
+        "primacy cannot compare triggers and view definitions, so it does not notice a replica that lacks a trigger",
         _optional_grants(_of_probes, [Task.COMPARE_SCHEMA]),
     ),
     Problem(

@@ -26,7 +26,13 @@ from services.shared.mysql.connect import MysqlConnection
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.errors import MysqlError
-from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task, missing_privileges, user_condition
+from services.shared.mysql.privileges import (
+    INSTALLED_READER_TASKS,
+    INSTALLED_TASKS,
+    Task,
+    missing_privileges,
+    user_condition,
+)
 from services.shared.mysql.results import Row
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now
@@ -169,7 +175,7 @@ class HostAdmission:
         connection, credentials = self._settings.connection, self._settings.credentials
         own = ReplicationAccount(connection.user, connection.current_password())
         accounts = (
-            (credentials.reader, READER_TASKS, wanted.nodes),
+            (credentials.reader, INSTALLED_READER_TASKS, wanted.nodes),
             (
                 own,
                 (*INSTALLED_TASKS, Task.ADMIT_HOSTS),

@@ -22,7 +22,7 @@ from services.shared.mysql.account_sql import account_statements
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.errors import MysqlError, ServerUnreachable
-from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS
+from services.shared.mysql.privileges import INSTALLED_READER_TASKS, INSTALLED_TASKS
 from services.shared.mysql.read_only import parse_switch
 from services.shared.mysql.results import Row
 from services.shared.runtime.errors import DependencyUnavailable
@@ -153,7 +153,7 @@ def _provision(
 
 def _accounts(primary: MysqlConnection, recovery: ConnectionSettings, reader: ConnectionSettings) -> Iterator[str]:
     """Yield the statements that create both accounts, for the hosts that they have on the primary."""
-    for settings, tasks in ((recovery, INSTALLED_TASKS), (reader, READER_TASKS)):
+    for settings, tasks in ((recovery, INSTALLED_TASKS), (reader, INSTALLED_READER_TASKS)):
         for row in primary.query(f"SELECT Host AS host FROM mysql.user WHERE User = {literal(settings.user)}"):  # noqa: S608
             yield from account_statements(f"{settings.user}@{row['host']}", settings.current_password(), tasks)
 
