@@ -347,6 +347,9 @@ async def forget_server(
     session: RecordSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT")],
     undo_settings: UndoSettingsOption = None,
+    accept_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Give up writes that the primary has lost, and only it may have.")
+    ] = False,
     reason: ReasonOption = "",
     yes: YesOption = False,
     plan: PlanOption = False,
@@ -356,7 +359,9 @@ async def forget_server(
     It lists the settings of primacy that the server keeps. `primacy discover` adds it again. Exit code 1 if it still
     replicates from its cluster, or is the primary.
     """
-    request = pb.ForgetMembersRequest(instance=parse_endpoint(instance), reason=reason, validate_only=plan)
+    request = pb.ForgetMembersRequest(
+        instance=parse_endpoint(instance), reason=reason, accept_loss=accept_loss, validate_only=plan
+    )
     await _forget(session, request, undo_settings=undo_settings, yes=yes)
 
 

@@ -152,7 +152,10 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         if request.cluster:
             outcome = await self._forgetting.forget_cluster(request.cluster, terms, dry_run=request.validate_only)
         else:
-            outcome = await self._forgetting.forget(given["instance"], terms, dry_run=request.validate_only)
+            accepts = request.accept_loss or request.HasField("confirmed")  # Its plan has named the loss.
+            outcome = await self._forgetting.forget(
+                given["instance"], terms, accept_loss=accepts, dry_run=request.validate_only
+            )
         response = pb.ForgetMembersResponse(declaration=_to_proto(outcome), settings_remain=outcome.settings_remain)
         response.declaration.impact.CopyFrom(impact)
         return response

@@ -373,7 +373,9 @@ class PlannedWorkRequests:
         )
         if not progress.waits_for:
             with _keeping_effects(progress):
-                outcome = await self._forgetting.forget(key, release, dry_run=False)
+                outcome = await self._forgetting.forget(
+                    key, release, accept_loss=terms.confirmed is not None, dry_run=False
+                )
                 progress.effects += outcome.declaration.effects
                 progress.settings_remain = outcome.settings_remain
         return progress

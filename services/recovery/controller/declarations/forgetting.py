@@ -13,8 +13,10 @@ from typing import Final, NamedTuple
 from primacy.advice.v1.impact_pb2 import Impact
 
 from services.recovery.controller.declarations.records import AGAIN_S, Outcome, Records
+from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.cluster.situation import instance_of
+from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.servers.record import RecordUpdate
 from services.recovery.core.procedures.changes.release import (
     describe_option_file,
@@ -24,7 +26,9 @@ from services.recovery.core.procedures.changes.release import (
 )
 from services.recovery.core.rules.decision import declarations
 from services.recovery.core.rules.decision.declarations import Declaration
+from services.recovery.core.rules.decision.evidence import may_have_only_copy
 from services.recovery.ports import Monitoring
+from services.shared.advice.advice import Advice, by_hand
 from services.shared.group.record import Pause
 from services.shared.narration.work import describe_forgetting
 from services.shared.runtime.clock import utc_now
@@ -71,13 +75,14 @@ class Forgetting:
             and member is not primary
             and (
                 member.role not in (Role.REPLICA, Role.LEFT, Role.COPYING)
+                or may_have_only_copy(cluster, key)
                 or bool(member.instance and member.instance.errant_gtid_set)
                 or (member.is_absent and primary is not None and primary.is_absent)  # It may have acknowledged last.
             )
         )
         return describe_forgetting(str(key), is_cluster=False, unique_holders=[key] if is_holder else [])
 
-    async def forget(self, endpoint: InstanceKey, terms: ReleaseTerms, *, dry_run: bool) -> Outcome:
+    async def forget(self, endpoint: InstanceKey, terms: ReleaseTerms, *, accept_loss: bool, dry_run: bool) -> Outcome:
         """Remove a server from its cluster's stored member list, if it is listed, and stop monitoring it."""
         key, monitored = self._state.snapshot.known_as(endpoint), self._state.snapshot.at(endpoint)
         cluster_id = self._records.cluster_of_member(key) or (monitored.cluster_id if monitored is not None else "")
@@ -89,6 +94,8 @@ class Forgetting:
             record, declaration = self._state.primaries.get(cluster_id), Declaration((f"{key} is no longer monitored",))
             if (server := self._state.snapshot.at(key)) is not None and not server.reading.has_failed:
                 server = await self._node.executor.read(server)
+            if record is not None and not (accept_loss or dry_run):
+                self._require_no_loss(cluster_id, key)
             if record is not None:
                 others = [other for other in self._state.snapshot.members(cluster_id) if other.key != key]
                 declaration = declarations.declare_server_forgotten(
@@ -105,6 +112,14 @@ class Forgetting:
             return released.added_to(await self._records.apply(record, declaration, dry_run=dry_run))
 
         return await self._records.confirmed(str(endpoint), attempt)
+
+    def _require_no_loss(self, cluster_id: str, server: InstanceKey) -> None:
+        if may_have_only_copy(self._node.cluster(cluster_id), server):
+            forget = advised.forget(server, accept_loss=True).that(gives_up="those writes")
+            raise DeclarationRefused(
+                f"{server} may have the only copy of writes that the primary has lost",
+                by_hand(f"start {server} with its data") | Advice.of(forget),
+            )
 
     async def forget_cluster(self, cluster: str, terms: ReleaseTerms, *, dry_run: bool) -> Outcome:
         """End the membership of all servers of a cluster, and stop monitoring them."""

@@ -36,10 +36,10 @@ def failover(primary: InstanceKey, standby: str = "") -> Request:
     return Request.of(_RECOVERY + "StartFailover", fields, "failover", primary, *target)
 
 
-def accepting_loss(failover: Request) -> Request:
-    """Return the request of a failover that may lose writes this once, whatever the policy allows."""
-    body = json.dumps(json.loads(failover.body) | {"accept_loss": True})
-    return replace(failover, body=body, command=f"{failover.command} --accept-loss")
+def accepting_loss(request: Request) -> Request:
+    """Return a request that may lose writes this once, whatever the policy allows."""
+    body = json.dumps(json.loads(request.body) | {"accept_loss": True})
+    return replace(request, body=body, command=f"{request.command} --accept-loss")
 
 
 def failover_to(primary: InstanceKey, successor: InstanceKey) -> Request:
@@ -200,8 +200,10 @@ def set_partner(server: InstanceKey) -> Request:
     return Request.of(_CLUSTER + "SetPartner", fields, "cluster", "partner", "set", server)
 
 
-def forget(server: InstanceKey) -> Request:
+def forget(server: InstanceKey, *, accept_loss: bool = False) -> Request:
     request = Request.of(_CLUSTER + "ForgetMembers", {"instance": server}, "server", "forget", server)
+    if accept_loss:
+        request = accepting_loss(request)
     return request.that(cost=Cost.DATA)  # The server may have the only copy of a transaction.
 
 

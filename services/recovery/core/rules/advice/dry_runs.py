@@ -47,8 +47,8 @@ from services.shared.topology.role import Role
 CHANNEL_AND_CREDENTIALS: Final = "its replication channel and the stored credentials"
 
 
-def advise_forget(server: InstanceKey, when: str = "it is permanently gone") -> Advice:
-    return Advice.of(advised.forget(server), when=when)
+def advise_forget(server: InstanceKey, when: str = "it is permanently gone", *, accept_loss: bool = False) -> Advice:
+    return Advice.of(advised.forget(server, accept_loss=accept_loss), when=when)
 
 
 def build_start_step(member: Member) -> StartServer:

@@ -129,7 +129,9 @@ def explain_unreachable_replicas(primary: Member, replicas: Sequence[Member]) ->
     """Return the reason and the advice if unreachable replicas may have writes that a restarted primary lost."""
     names = ", ".join(str(server.key) for server in replicas)
     start = Advice.of(*map(dry_runs.build_start_step, replicas))
-    forget = Advice.of(advised.forget(replicas[0].key).that(gives_up="the writes that only that server has"))
+    forget = Advice.of(
+        advised.forget(replicas[0].key, accept_loss=True).that(gives_up="the writes that only that server has")
+    )
     if primary.state is State.LOST_DATA:
         reason = f"{primary.key} has lost transactions in a restart, and {names} may have them"
     else:

@@ -31,8 +31,9 @@ _RESTARTED: Final = Advice.of(WaitUntil("the status shows that it replicates aga
 """The advice for a stopped thread that runs in a reading which analysis has not seen yet."""
 
 
-def advise_down_server(problem: Problem, server: Instance, _: DecisionInput) -> Advice:
-    return problem.manual | dry_runs.advise_forget(server.key)
+def advise_down_server(problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:
+    loses_writes = evidence.may_have_only_copy(inputs.cluster, server.key)
+    return problem.manual | dry_runs.advise_forget(server.key, accept_loss=loses_writes)
 
 
 def advise_group_member(problem: Problem, server: Instance, _: DecisionInput) -> Advice:

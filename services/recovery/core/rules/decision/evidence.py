@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from services.recovery.core.model.cluster.classify import State, find_lost_from_record, find_new_setback
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.servers.positions import get_received
@@ -19,6 +20,7 @@ from services.shared.mysql.extra_transactions import why_cannot_catch_up
 from services.shared.registry.policy import LossRule
 from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import start_time, started_after
 from services.shared.topology.role import Role
 
@@ -186,6 +188,18 @@ def find_unreachable_holders(inputs: DecisionInput) -> list[Member]:
     unreachable = [replica for replica in replicas if replica.is_absent]
     may_give_up = len(unreachable) < len(replicas) and not find_lost_from_record(primary.record, primary.reading)
     return [] if may_give_up and _has_waited_for_replicas(primary.reading, inputs) else unreachable
+
+
+def may_have_only_copy(cluster: Cluster, server: InstanceKey) -> bool:
+    """Return whether writes may resume without some that were acknowledged, as soon as a server is forgotten.
+
+    It is an unreachable replica of a primary that may have lost data, and the loss rule makes primacy wait for it.
+    """
+    member, primary = cluster.member_at(server), cluster.primary
+    if member is None or primary is None or cluster.policy.loss_rule is LossRule.AVAILABILITY_FIRST:
+        return False
+    may_have_lost = primary.state in (State.LOST_DATA, State.OTHER_SERVER) or may_have_lost_unseen(primary)
+    return may_have_lost and member.role in (Role.REPLICA, Role.LEFT) and member.is_absent
 
 
 def may_have_lost_unseen(primary: Member) -> bool:
