@@ -204,7 +204,7 @@ class LabInstance:
             self._packet_loss = None
         return before
 
-    async def start(self, *options: str, persisted: bool = False) -> None:
+    async def start(self, *options: str, persisted: bool = False, option_file: Path | None = None) -> None:
         """Start it and wait until it responds; a no-op while it runs, unless it was killed.
 
         It never starts twice in one second, which a server in memory could: that second is the name of its process.
@@ -212,6 +212,7 @@ class LabInstance:
         Args:
             options: Further server options for this life; they win over those of the deployment.
             persisted: Load what `SET PERSIST` has stored, which `--no-defaults` prevents.
+            option_file: Also read this file; all other options win over it.
 
         Raises:
             ServerFailed: It ended, or did not respond in time.
@@ -229,8 +230,8 @@ class LabInstance:
             port=self.listen_port,
             report_port=self.port,
         )
-        if persisted:
-            deployed = ("--defaults-file=/dev/null", *deployed[1:])
+        if persisted or option_file:
+            deployed = (f"--defaults-file={option_file or '/dev/null'}", *deployed[1:])
         await asyncio.sleep(self._start_second + 1 - time.time())
         self._process = ServerProcess(
             (*self._distribution.program, *deployed, *options), directory=self.directory, group=self._group

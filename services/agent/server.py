@@ -27,11 +27,13 @@ from services.agent.crashed_log import drop_in_marker, saved_tail
 from services.agent.errors import Refused
 from services.agent.firewall import Firewall
 from services.agent.memory import Memory
+from services.agent.next_start import Launch, installs_options, why_writable
 from services.agent.option_file import OptionFile
 from services.agent.process import Identity, Process, owner_of
 from services.agent.replication_source import ReplicationSource
 from services.agent.settings import AgentSettings, ServerSettings
 from services.agent.virtual_ip import VirtualIp
+from services.shared.mysql.option_file import option_lines
 from services.shared.runtime.clock import boot_id
 
 log = logging.getLogger(__name__)
@@ -52,6 +54,7 @@ _RESCUE_CHECK_S, _CONNECT_S = 30.0, 4.0
 _PART: Final = 16 << 10
 """Bytes of a file in one message; a node accepts twice as many from an agent."""
 _LOAD, _REACH = "load the certificate for a rescue", "reach the rescue port of its primary"
+_NO_INSTALLER: Final = "its unit lacks the `ExecStartPre` that installs the agent's option file"
 
 Addresses = Collection[IPv4Address | IPv6Address]
 
@@ -81,6 +84,7 @@ class Server:
         self._option_file = OptionFile(settings, agent)
         self._option_file_lock = threading.Lock()
         self._option_file_report: OptionFileReport | None = None
+        self._writable_start = ""
         self._rescue_source: tuple[str, int] | None = None
         self._rescue_source_changed = threading.Event()
         self._is_primary = False
@@ -117,6 +121,7 @@ class Server:
             asks_for_rewinds=self._asks_for_rewinds,
             copy=self._copies.report if self._settings.allow_copy else None,
             option_file=self._option_file_report if self._process else None,
+            writable_start=self._writable_start,
         )
 
     async def run(self) -> None:
@@ -125,10 +130,8 @@ class Server:
             sockets.check_reset()
         with self._attempt("close the port"):
             self._firewall.check()
-        for watch in (self._watch_process, self._watch_disks, self._check_rescues):  # Each may block for ever.
-            threading.Thread(target=watch, daemon=True).start()
-        if self._settings.allow_option_file:
-            threading.Thread(target=self._watch_option_file, daemon=True).start()
+        for watch in (self._watch_process, self._watch_disks, self._check_rescues, self._watch_option_files):
+            threading.Thread(target=watch, daemon=True).start()  # Each may block for ever.
         async with asyncio.TaskGroup() as tasks:
             if self._settings.allow_copy:
                 tasks.create_task(self._copies.run())
@@ -232,21 +235,39 @@ class Server:
                     self._size_bytes = {name: of.f_blocks * of.f_frsize for name, of in usage.items()}
             time.sleep(_DISKS_S)
 
-    def _watch_option_file(self) -> NoReturn:
+    def _watch_option_files(self) -> NoReturn:
         while True:
-            self._read_option_file()
+            self._read_option_files()
             time.sleep(_DISKS_S)
 
-    def _read_option_file(self) -> None:
-        """Update the report on the option file. It has none if a start of the server has not installed the file."""
+    def _read_option_files(self) -> None:
         with self._option_file_lock:
-            report, running = None, str(self._process) if self._is_running else ""
-            with self._attempt("keep the option file"):
-                request, installed = self._option_file.requested(), self._option_file.installed()
-                if request.options != installed and running not in ("", request.process):
-                    raise Refused("the last start of the server has not installed it; see the log of the server's unit")
-                report = OptionFileReport(options=request.options, installed=installed)
+            process, report = self._process if self._is_running else None, None
+            if self._settings.allow_option_file:
+                with self._attempt("keep the option file"):
+                    report = self._report_option_file(process)
+            with self._attempt("read its option files"), suppress(FileNotFoundError, ProcessLookupError):
+                self._writable_start = self._why_starts_writable(process, report) if process else ""
             self._option_file_report = report
+
+    def _report_option_file(self, process: Process | None) -> OptionFileReport:
+        """Raise `Refused` if a start of the server has not installed the file."""
+        request, installed = self._option_file.requested(), self._option_file.installed()
+        if request.options != installed and process is not None and str(process) != request.process:
+            raise Refused("the last start of the server has not installed it; see the log of the server's unit")
+        return OptionFileReport(options=request.options, installed=installed)
+
+    def _why_starts_writable(self, process: Process, report: OptionFileReport | None) -> str:
+        if not Path(process.identity.data_dir, "aria_log_control").exists():  # MySQL persists its settings.
+            return ""
+        launch = Launch.of(process.pid)
+        if report is None:
+            return why_writable(launch, {})
+        replaced = {self._option_file.path.resolve(): "\n".join(option_lines(report.options))}
+        problem = why_writable(launch, replaced)
+        if installs_options(launch, self.port, is_only_server=len(self._agent.servers) == 1):
+            return problem
+        return why_writable(launch, {}) and (problem or _NO_INSTALLER)
 
     def _check_rescues(self) -> NoReturn:
         """Find what would prevent a rescue from or to this server, long before one is needed."""
@@ -394,7 +415,7 @@ class Server:
             raise Refused("the agent does not see the server running")
         path = self._option_file.path
         await asyncio.to_thread(self._option_file.request, dict(options), str(self._process))
-        await asyncio.to_thread(self._read_option_file)
+        await asyncio.to_thread(self._read_option_files)
         return pb.AgentResult(outcome=f"its next start gets these options from {path}")
 
     def read_tail(self, action: pb.AgentAction.ReadTail) -> pb.AgentResult:

@@ -135,7 +135,7 @@ class Assessor:
             )
             refusals += tuple(find_disk_problems(server, report, state.log_usage.get(server.key), server_policy))
         refusals += (*find_missing_purge_grants(members, state.log_usage), *find_given_up_members(cluster))
-        ready = readiness.assess_failover_readiness(cluster, primary, policy, refusals, dry_run)
+        ready = readiness.assess_failover_readiness(cluster, primary, policy, refusals, dry_run, reports)
 
         analysed = complete_analysis_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
         harmless = [

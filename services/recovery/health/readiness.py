@@ -35,6 +35,7 @@ from services.recovery.core.procedures.safety.startup_options import is_ended_by
 from services.recovery.core.rules.advice.durability import advise_relocation_for_semi_sync
 from services.recovery.core.rules.advice.refusal import advise_refused_dry_run, why_refused
 from services.recovery.core.rules.decision.registry_gates import Closed
+from services.recovery.health.agents import Reports
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.replicas import check_for_ready_replica, find_server_problems
 from services.recovery.health.starts import check_starts
@@ -199,7 +200,12 @@ def _find_lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator
 
 
 def assess_failover_readiness(
-    cluster: Cluster, primary: Instance | None, policy: Policy, refusals: Iterable[Condition], dry_run: DryRun | None
+    cluster: Cluster,
+    primary: Instance | None,
+    policy: Policy,
+    refusals: Iterable[Condition],
+    dry_run: DryRun | None,
+    reports: Reports,
 ) -> Condition:
     """Return the condition `FailoverReady` of a cluster.
 
@@ -231,7 +237,7 @@ def assess_failover_readiness(
             f"; {lost} could not replicate from it" if lost else ""
         )
     if primary is not None:
-        problems += (*find_server_problems(cluster, primary), *check_starts(cluster, primary))
+        problems += (*find_server_problems(cluster, primary), *check_starts(cluster, primary, reports))
     for server in members:  # A drain takes a candidate or an acknowledging replica away, as its operator knows.
         if server.downtime is not None and server.downtime.is_drain:
             problems = [_excuse_by_drain(cause, server.key, server.downtime.owner) for cause in problems]

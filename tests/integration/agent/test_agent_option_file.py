@@ -107,6 +107,52 @@ async def test_start_that_has_ignored_the_file_is_reported_and_the_lines_are_pri
             assert "each of" in await operator.run("preflight shop --apply --yes", code=None)
 
 
+async def test_status_follows_what_the_next_start_would_read(lab: Lab, tmp_path: Path) -> None:
+    async def restart(server: LabInstance) -> None:
+        await server.shutdown()
+        await agents[server].before_start(server.port)
+        await server.start(option_file=tmp_path / f"{server.name}.cnf")
+
+    async def warns(*words: str) -> None:
+        async def has_words() -> bool:
+            status = " ".join((await operator.run("status", code=None)).split())
+            assert all(word in status for word in ("starts writable", *words)), status
+            return True
+
+        await eventually(has_words, within=20)
+
+    p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+    for server in fleet:
+        (tmp_path / f"{server.name}.d").mkdir()
+        (tmp_path / f"{server.name}.cnf").write_text(f"!includedir {tmp_path}/{server.name}.d\n")
+    await p.shutdown()
+    await p.start(option_file=tmp_path / "p.cnf")
+    await r.execute("STOP REPLICA", "START REPLICA")
+    file, later_file = tmp_path / "p.d/zz-primacy.cnf", tmp_path / "p.d/zzz-local.cnf"
+    async with contextlib.AsyncExitStack() as stack:
+        suite = await stack.enter_async_context(suite_of(fleet, tmp_path, asynchronous=True))
+        command = await stack.enter_async_context(command_for(fleet, tmp_path, restart))
+        operator = await named_shop(suite, fleet)
+        agents = {
+            server: await stack.enter_async_context(
+                agent_of(suite, tmp_path / server.name, server, **allowing(tmp_path / f"{server.name}.d/{file.name}"))
+            )
+            for server in fleet
+        }
+        await operator.run("policy set shop --durability strict --degrade-after 5s --reason test", within_s=90)
+        await warns(p.endpoint, "ExecStartPre")  # No unit of systemd starts the servers of the lab.
+        await operator.run(f"roll shop -- {command}", within_s=250)
+        await expect(suite, health_pb2.VERDICT_HEALTHY)
+
+        later_file.write_text("[mariadbd]\nread-only = 0\n")
+        await warns(later_file.name)
+        later_file.unlink()
+        await expect(suite, health_pb2.VERDICT_HEALTHY)
+
+        file.unlink()
+        await warns(p.endpoint)
+
+
 async def test_file_is_installed_only_if_the_server_would_start_with_it(tmp_path: Path) -> None:
     file, port = tmp_path / "zz-primacy.cnf", 3306
     agent = Agent(tmp_path / "agent", loopback_settings(tmp_path, ["127.0.0.1"], [port], **allowing(file)))
