@@ -4,7 +4,8 @@
 2. When the primary dies, writes resume if a DBA who sees the same servers would promote a replica without hesitation.
    Otherwise they resume when the servers are back.
 
-In both cases no acknowledged write is lost, the cluster heals without a person, and its status is true.
+In both cases no acknowledged write is lost, the cluster heals without a person, and its status is true. The one
+exception is `may_need_rebuild`.
 """
 
 from __future__ import annotations
@@ -78,6 +79,14 @@ def must_await_servers(cell: Cell) -> bool:
     return not has_candidate or (cell.setup.is_strict and replica is ReplicaState.ABSENT)
 
 
+def may_need_rebuild(cell: Cell) -> bool:
+    """Return whether the old primary may return with commits of which nothing proves that no client saw them.
+
+    Without an agent, a power cut looks like a partition. primacy raises an alarm, and a person rebuilds the server.
+    """
+    return cell.fault.endswith("power-cut") and cell.setup.is_strict and not cell.setup.has_agents
+
+
 def allowed_outage_s(cell: Cell) -> float:
     """Return the longest acceptable time without writes, apart from a wait for servers."""
     activity, fault = ACTIVITIES[cell.activity], FAULTS[cell.fault]
@@ -114,7 +123,7 @@ def false_status(cell: Cell, record: Record) -> str:
     """Return the first status that the record of the application contradicts; empty = none."""
     fault = FAULTS[cell.fault]
     # Without strict durability, primacy cannot know that a crash has lost nothing.
-    may_be_critical = fault.hits_nodes or (fault.kills_primary and not cell.setup.is_strict)
+    may_be_critical = fault.hits_nodes or may_need_rebuild(cell) or (fault.kills_primary and not cell.setup.is_strict)
     for time, health in record.statuses:
         story = health.story
         text = f"after {time - record.start_time:.0f} s: {' '.join((story.now, *story.why))}"

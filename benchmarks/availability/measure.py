@@ -17,13 +17,14 @@ from primacy.recovery.v1.health_pb2 import VERDICT_CRITICAL
 from benchmarks.availability.activities import ACTIVITIES
 from benchmarks.availability.cells import Cell
 from benchmarks.availability.cluster import ActivityFailed, Cluster, await_health, await_requirement
-from benchmarks.availability.expectations import Record, allowed_outage_s, must_await_servers
+from benchmarks.availability.expectations import Record, allowed_outage_s, may_need_rebuild, must_await_servers
 from benchmarks.availability.faults import FAULTS
 from lab import ServerFailed
 from lab.eventually import eventually
 from lab.sites import CLUSTER, SQL_ERRORS, Server, World
 from lab.sites.node import Api, NodeUnavailable, verdict_word
 from lab.sites.server import PORT
+from services.recovery.core.procedures.safety.unacknowledged import UNSEEN_END
 from services.shared.runtime.config.nodes import join_host_port
 
 _LEAD_S: Final = (0.5, 3.0)
@@ -53,6 +54,8 @@ async def measure(sites: World, cell: Cell, seed: int) -> Record:
     try:
         async with _promotion_rule(sites, replicas[0 if cell.rule == "prefer" else -1], cell.rule):
             await _disturb(cluster, cell, record, chance.uniform(*_LEAD_S))
+            if may_need_rebuild(cell):
+                await _rebuild_if_unproven(cluster, record)
             await await_requirement(lambda: _require_replication(sites))
         if FAULTS[cell.fault].kills_primary:
             await _end_cooldown(cluster)
@@ -124,6 +127,23 @@ async def _promotion_rule(sites: World, server: Server, rule: str) -> AsyncItera
     await sites.require(f"server rule set {server} {rule}")
     yield
     await sites.require(f"server rule delete {server}")
+
+
+async def _rebuild_if_unproven(cluster: Cluster, record: Record) -> None:
+    """Wait until the old primary replicates again, or rebuild it if only its unobserved end keeps it out."""
+
+    async def require_replication() -> None:
+        for recovery in await cluster.sites.call(Api.recoveries):
+            is_recent = recovery.end_time.ToSeconds() >= record.fault_time
+            if is_recent and UNSEEN_END in recovery.extra.reason:
+                unproven.append(recovery.instance)
+                return
+        await _require_replication(cluster.sites)
+
+    unproven: list[str] = []
+    await await_requirement(require_replication)
+    for server in unproven:
+        await cluster.command(f"server rebuild {server}")
 
 
 async def _require_replication(sites: World) -> None:

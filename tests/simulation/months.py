@@ -11,6 +11,7 @@ from typing import Final
 from primacy.recovery.v1 import health_pb2
 
 from tests.faults.claims import Violation
+from tests.faults.plan import Action, Fault
 from tests.simulation.checker.tally import Check, Help, Incident
 from tests.simulation.cluster import Cluster
 from tests.simulation.fleet import Fleet
@@ -28,6 +29,8 @@ _POLL_S: Final = 6.0
 """A skip makes every reading old. After this time, each server has been read again."""
 _ALARM_S: Final = 20.0
 _LAST_QUIET_S: Final = 2 * AN_HOUR_S
+_SILENCING: Final = tuple(map(Fault, (Action.POWER_LOSS, Action.VANISH, Action.CUT_SITE)))
+"""Faults in which the process of a primary can end while no node reaches its port."""
 
 
 async def run_month(fleet: Fleet) -> None:
@@ -38,7 +41,7 @@ async def run_month(fleet: Fleet) -> None:
     await _pass_quietly(fleet, first_s)
     for events, quiet_s in zip(incidents, quiet_times_s, strict=True):
         await _play_incident(fleet, events, backups)
-        end = await _make_whole(fleet)
+        end = await _make_whole(fleet, events)
         if is_repaired := is_whole(fleet) and not checker.open_recoveries:
             backups = take_snapshots(fleet)
             await _pass_quietly(fleet, quiet_s)
@@ -79,17 +82,18 @@ async def _forbid_critical(fleet: Fleet) -> None:
     fleet.checker.violate(Violation.FALSE_ALARM, f"planned work is critical: {_story(fleet)}")
 
 
-async def _make_whole(fleet: Fleet) -> Incident:
+async def _make_whole(fleet: Fleet, events: Sequence[Event]) -> Incident:
     """Call the operator if the cluster does not become whole by itself, and return why that was needed."""
     checker, cluster, end = fleet.checker, fleet.clusters[0], Incident.HEALED
-    if not is_whole(fleet) and _why_person(cluster) is Incident.NO_REASON:
+    is_end_unseen = not fleet.scenario.has_drop_in and any(event.fault in _SILENCING for event in events)
+    if not is_whole(fleet) and _why_person(cluster, is_end_unseen=is_end_unseen) is Incident.NO_REASON:
         if fleet.world.now_s - cluster.routed_s < 1 and not checker.open_recoveries:
             await _pass_quietly(fleet, AN_HOUR_S)  # While writes work, the next attempt at a repair may take its time.
         await settle(fleet, SETTLE_S)
     checker.statements.judge_promises(cluster)
     if not is_whole(fleet):
         note_status(fleet)
-        if (end := _why_person(cluster)) is Incident.NO_REASON:
+        if (end := _why_person(cluster, is_end_unseen=is_end_unseen)) is Incident.NO_REASON:
             checker.violate(Violation.NEEDS_PERSON, f"{'; '.join(cluster.defects())}: {_story(fleet)}")
         await Operator(fleet).repair()
     await await_semi_sync(fleet)
@@ -97,7 +101,7 @@ async def _make_whole(fleet: Fleet) -> Incident:
     return end
 
 
-def _why_person(cluster: Cluster) -> Incident:
+def _why_person(cluster: Cluster, *, is_end_unseen: bool) -> Incident:
     """Return why a cluster that is not whole may wait for a person. Only the model is asked."""
     primary = cluster.rightful.data
     others = [member.data for member in cluster.members if member.data is not primary]
@@ -105,6 +109,8 @@ def _why_person(cluster: Cluster) -> Incident:
         return Incident.LOST_WRITE
     if any((data.rows - primary.rows) & cluster.edited for data in others):
         return Incident.WRITE_ON_A_REPLICA
+    if is_end_unseen and any(data.rows - primary.rows for data in others):
+        return Incident.UNPROVEN_COMMITS
     if any((primary.rows - data.rows) & cluster.edited for data in others):
         return Incident.SKIPPED_ROW
     if any(map(cluster.has_only_flushed, cluster.members)):

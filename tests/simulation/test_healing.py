@@ -55,6 +55,68 @@ def test_policy_rebuilds_only_what_no_client_saw_committed(policy: str, role: st
     run(script, THREE, policy, node_count=1)
 
 
+@pytest.mark.parametrize("flavor", Flavor)
+@pytest.mark.parametrize(("silence_s", "role"), [(0, "replica"), (15, "diverged")])
+def test_late_failover_proves_unacknowledged_commits_only_after_a_prompt_refusal(
+    silence_s: float, role: str, flavor: Flavor
+) -> None:
+    async def script(fleet: Fleet) -> None:
+        primary, *replicas = fleet.clusters[0].members
+        assert await fleet.workstation.run("setting set recoveries off --reason test")
+        with ExitStack() as cuts:
+            for replica in replicas:
+                cuts.enter_context(fleet.world.cut((primary.host, replica.host)))
+            fleet.write_once(primary)
+            await wait(fleet, 0.1)
+            with fleet.world.cut(primary.host):
+                await wait(fleet, silence_s)
+                primary.kill()
+        await wait(fleet, 15)
+        assert await fleet.workstation.run("setting set recoveries on --reason test")
+        await wait(fleet, 10)
+        (failover,) = recoveries(fleet, RecoveryKind.DEAD_PRIMARY)
+        assert failover.loss.provisional is bool(silence_s)
+        primary.start()
+        await wait(fleet, 30)
+        assert roles(fleet)["p"] == role
+
+    run(script, THREE, STRICT, flavor, node_count=1)
+
+
+def test_kill_for_a_rewind_keeps_its_proof_if_no_rewind_follows() -> None:
+    async def script(fleet: Fleet) -> None:
+        primary = fleet.clusters[0].rightful
+        with fleet.world.cut(primary.host):
+            fleet.write_once(primary)
+            await wait(fleet, 15)
+        assert await fleet.world.until(lambda: not primary.running, 20)
+        assert await fleet.workstation.run("policy set fleet --no-rewind --reason test")
+        await wait(fleet, 40)
+        assert roles(fleet)["p"] == "replica"
+        assert recoveries(fleet, RecoveryKind.REBUILD)
+
+    run(script, THREE, STRICT, Flavor.MARIADB, agents=Agents.ALL, has_drop_in=True, node_count=1)
+
+
+def test_replica_that_may_have_the_only_copy_is_forgotten_only_with_consent() -> None:
+    async def script(fleet: Fleet) -> None:
+        primary, replica = fleet.clusters[0].members
+        replica.kill()
+        primary.kill()
+        primary.flushes = False
+        await wait(fleet, 2)
+        primary.start()
+        await wait(fleet, 15)
+        assert not await fleet.workstation.run(f"server forget {replica.key}")
+        assert "only copy" in str(fleet.workstation.refusal)
+        assert primary.variables.read_only
+        replica.is_gone = True
+        assert await fleet.workstation.run(f"server forget {replica.key} --accept-loss")
+        assert await fleet.world.until(lambda: not primary.variables.read_only, 30)
+
+    run(script, "p@dc1 -> r1@dc2", f"{STRICT} --degrade-after 5s", node_count=1)
+
+
 @pytest.mark.parametrize(("end", "flavor"), [("replica", Flavor.MYSQL), ("leader", Flavor.MARIADB)])
 def test_primary_that_is_suspended_for_a_copy_takes_writes_again(end: str, flavor: Flavor) -> None:
     async def script(fleet: Fleet) -> None:

@@ -93,6 +93,10 @@ class GtidSet:
         """Return whether this set is known to be at or past another one. On MariaDB, that is no proof of content."""
         return not other - self
 
+    def covers(self, other: GtidSet) -> bool:
+        """Return whether this list of transactions has all of another; on MariaDB, with the same writer of a domain."""
+        return self.has_reached(other)
+
     def without(self, *others: GtidSet) -> GtidSet:
         """Return the transactions that none of the others is known to have."""
         return reduce(lambda rest, other: (rest - other)._or(rest), others, self)
@@ -504,6 +508,10 @@ class MariadbGtidSet(_GtidMap[int]):
             newest = max(one._members[domain][-1][1] for one in labelled)
             servers[domain] = min(one._servers[domain] for one in labelled if one._members[domain][-1][1] == newest)
         return type(self)(merged, servers)
+
+    def covers(self, other: GtidSet) -> bool:
+        writers = other._servers.items() if isinstance(other, MariadbGtidSet) else ()
+        return self.has_reached(other) and all(self._servers[domain] == writer for domain, writer in writers)
 
     def domains(self) -> frozenset[int]:
         return frozenset(self._members)

@@ -72,6 +72,7 @@ class Reading(Value, frozen=True):
     first_missed_time: datetime | None = None
     shutting_down: bool = False
     was_refused: bool = False
+    first_refused_time: datetime | None = None
 
     def valid_within(self, window: timedelta) -> bool:
         """Return whether the last completed probe succeeded, and no later one has hung for longer than the window."""

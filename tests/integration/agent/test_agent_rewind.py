@@ -99,13 +99,16 @@ class World:
                 await eventually(lambda: _log_of(primary).stat().st_size > size, within=30)  # noqa: B023
             yield
 
-    async def crash(self, primary: LabInstance) -> None:
+    async def crash(self, primary: LabInstance, *, is_power_cut: bool = False) -> None:
         """End a primary together with its agent, wait for its failover, and start the agent again."""
         self.agent.reboot()
+        if is_power_cut:
+            primary.vanish()
         primary.kill()
         await primary.shutdown()
         await self.command("setting", "set", "recoveries", "on", "--reason", "test")
         assert (await self.ended(pb.RECOVERY_KIND_DEAD_PRIMARY, primary)).epoch, self.logs()
+        primary.reappear()
         self.agent.start()
 
     async def before_start(self, server: LabInstance) -> str:
@@ -262,6 +265,23 @@ async def _hang_with_waiting_commits(world: World, primary: LabInstance) -> None
 
     await world.healthy()
     assert await rows(primary) == [(1, 1), (2, 2)]
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_a_rewind_proves_that_a_power_cut_has_lost_nothing(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with world_of(lab, tmp_path, flavor) as world:
+        old = await world.healthy()
+        async with world.waiting(old, _CHANGES):
+            await world.crash(old, is_power_cut=True)
+        failover = await world.ended(pb.RECOVERY_KIND_DEAD_PRIMARY, old)
+        assert failover.loss.provisional
+
+        await world.rewind(old)
+        await old.start()
+
+        assert (await world.ended(pb.RECOVERY_KIND_REJOIN, old)).state == pb.Recovery.STATE_SUCCEEDED
+        assert await rows(old) == await rows(await world.healthy()) == [(1, 1), (2, 2)]
+        assert "none, proven" in await world.command("history", failover.recovery_id, "--full")
 
 
 @pytest.mark.mariadb

@@ -75,6 +75,32 @@ async def test_commits_that_kill_query_completes_on_a_cut_off_primary_are_stated
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
+async def test_commits_of_a_cut_off_primary_that_restarts_are_stated_and_kept(flavor: Flavor, tmp_path: Path) -> None:
+    async with protected("p -> a b", flavor, tmp_path, behind_proxies=True) as (suite, fleet):
+        p = fleet.primary
+        await cut_off(p)
+        if flavor is Flavor.MARIADB:
+            await commit_by_kill_query(p, 2)
+        else:  # As an operator on its host does, whose application hangs.
+            commit = await waiting_commit(p, 2)
+            (switch,) = await p.query("SHOW VARIABLES WHERE Variable_name RLIKE 'semi_sync_(source|master)_enabled'")
+            await p.execute(f"SET GLOBAL {switch['Variable_name']} = OFF")
+            await commit
+        failover = await ended_recovery(suite, p)
+        p.kill()
+        await p.start()
+        await p.network.heal()
+
+        fence = await fence_of(suite, p)
+
+        assert fence.extra.possibly_acknowledged, fence.extra
+        assert f"loss bounded {fence.extra.possibly_acknowledged}" in await history_of(suite, failover)
+        await eventually(lambda: status_has(suite, f"primacy server errant export {p.endpoint}"), within=40)
+        assert sorted(await rows(p)) == [1, 2]
+        assert pb.RECOVERY_KIND_REBUILD not in [recovery.kind for recovery in await suite.node(1).recoveries()]
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_commits_that_wait_until_the_fence_prove_that_nothing_was_lost(flavor: Flavor, tmp_path: Path) -> None:
     async with protected("p -> a b", flavor, tmp_path, behind_proxies=True) as (suite, fleet):
         p = fleet.primary

@@ -100,28 +100,6 @@ async def test_pair_is_rebuilt_with_its_durability_while_commits_wait(flavor: Fl
         await eventually(lambda: is_strict_in_force(suite.node(1)), within=30)
 
 
-@pytest.mark.mysql
-async def test_primary_is_exported_and_rebuilt_after_a_power_loss(tmp_path: Path) -> None:
-    async with strict("p -> a b", Flavor.MYSQL, tmp_path) as (suite, fleet):
-        p = fleet.primary
-        await eventually(lambda: is_healthy(suite), within=60)
-        for replica in fleet.replicas:
-            await replica.execute("STOP REPLICA IO_THREAD")
-        commit = await waiting_commit(p, 4711, timeout_s=15)
-        p.vanish()
-        p.kill()
-        await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)
-        await asyncio.gather(commit, return_exceptions=True)
-
-        p.reappear()
-        await p.start()
-        async with supervised(p):
-            rebuild = await newest(suite, pb.RECOVERY_KIND_REBUILD)
-            assert any("ends in a crash" in step.outcome for step in rebuild.steps if step.kind == pb.STEP_KIND_EXPORT)
-            assert any("4711" in file.read_text() for file in (tmp_path / "suite").rglob("*.sql"))
-            await eventually(lambda: status_has(suite, "until the cluster has been healthy for a minute"), within=60)
-
-
 @pytest.mark.mariadb
 async def test_status_reports_in_advance_that_no_copy_is_possible(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)

@@ -78,6 +78,8 @@ class Incident(enum.Enum):
     HEALED = enum.auto()
     LOST_WRITE = enum.auto()
     """The primary lacks an acknowledged write."""
+    UNPROVEN_COMMITS = enum.auto()
+    """A primary without an agent has gone silent and restarted, with commits that clients could have seen."""
     WRITE_ON_A_REPLICA = enum.auto()
     """Only a replica has a row that a person has written there."""
     SKIPPED_ROW = enum.auto()

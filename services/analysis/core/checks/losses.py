@@ -200,7 +200,7 @@ def unacknowledged_transactions(view: ClusterView) -> Iterator[Seen]:
         if not harmless or server.takes_writes or server.setback is not None:
             continue
         extra = view.only_on(server)
-        if isinstance(extra, Has) and GtidSet.recorded(harmless).has_reached(extra.transactions):
+        if isinstance(extra, Has) and GtidSet.recorded(harmless).covers(extra.transactions):
             text = (
                 "it needs a rebuild: "
                 f"it has {_counted(extra.transactions)} that the primary lacks, "

@@ -49,6 +49,7 @@ def record_failure(
         partial_success=failure.partial,
         shutting_down=failure.shutting_down,
         was_refused=failure.number == errno.ECONNREFUSED or (reading.was_refused and is_silent),
+        first_refused_time=reading.first_refused_time or (now if failure.number == errno.ECONNREFUSED else None),
         error_number=failure.number,
         error=failure.problem,
         failure_kind=failure.kind,

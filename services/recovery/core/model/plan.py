@@ -100,6 +100,7 @@ class AcknowledgedTransactions:
     process_ended: bool = False
     log_position: BinlogPosition | None = None
     unacknowledged_count: int | None = None
+    was_seen_to_end: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from services.recovery.core.model.steps.rewind import CheckRowsCommand, KillComm
 from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.procedures.safety.rewind import build_tail_search, why_no_rewind
+from services.recovery.core.procedures.safety.unacknowledged import UNSEEN_END
 from services.shared.topology.role import Role
 
 
@@ -69,6 +70,8 @@ def check_rewound_rows(run: Run) -> Procedure[None]:
     # A changed row means that the commit completed, so a client may have seen it. An earlier check may have found that.
     if is_committed or (record.errant is not None and record.errant.possibly_acknowledged == rewound_gtids):
         extra = ExtraTransactions(possibly_acknowledged=rewound_gtids, reason=reason)
+    elif not loss.acknowledged.was_seen_to_end:
+        extra = ExtraTransactions(possibly_acknowledged=rewound_gtids, reason=f"{reason}; {UNSEEN_END}")
     else:
         extra = ExtraTransactions(never_acknowledged=rewound_gtids, reason=reason)
     proof = "the current primary lacks these transactions of the former one"

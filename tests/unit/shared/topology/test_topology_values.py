@@ -321,6 +321,7 @@ FULL = Instance(
         first_missed_time=NOW,
         shutting_down=True,
         was_refused=True,
+        first_refused_time=NOW,
     ),
     shares_uuid=True,
     moved=True,

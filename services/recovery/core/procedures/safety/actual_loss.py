@@ -14,9 +14,9 @@ from services.recovery.core.model.steps.fence import FenceResult
 from services.recovery.core.procedures.safety.loss import why_incomparable
 from services.recovery.core.procedures.safety.loss_bounds import ANONYMOUS
 from services.recovery.core.procedures.safety.unacknowledged import (
-    NO_KILL_ASSUMED,
     build_history,
     classify_errant,
+    has_rewound_gtids,
     is_same_classification,
 )
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost_own
@@ -64,11 +64,14 @@ def measure_actual_loss(
     # An earlier classification saw more than this fence, such as commits that still waited. Keep it if it proves all
     # extra transactions unacknowledged, or covers exactly these. Otherwise classify again.
     extra = recovery.extra
-    if (
+    if has_rewound_gtids(cluster.record_at(former.key), extra_gtids):
+        reason = "it has GTIDs that its rewind has cut, so their commits have completed"
+        extra = ExtraTransactions(possibly_acknowledged=str(extra_gtids), reason=reason)
+    elif (
         extra is not None
         and extra_gtids
         and former.setback is None
-        and GtidSet.recorded(extra.never_acknowledged).has_reached(extra_gtids)
+        and GtidSet.recorded(extra.never_acknowledged).covers(extra_gtids)
     ):
         extra = ExtraTransactions(str(extra_gtids), reason=extra.reason)
     elif extra is None or not is_same_classification(extra, extra_gtids):
@@ -160,7 +163,7 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
 def _confirms_no_loss(comparison: Recovery) -> bool:
     """Return whether a recovery has compared a former primary, and found no transaction that a client saw committed."""
     loss, extra = comparison.loss, comparison.extra
-    if loss is None or extra is None or not extra.harmless or NO_KILL_ASSUMED in extra.reason:
+    if loss is None or extra is None or not extra.harmless:
         return False
     return loss.state is LossState.PROVEN_NONE or bool(extra.never_acknowledged)
 
@@ -174,7 +177,7 @@ def has_lost_only_unacknowledged(failover: Recovery) -> bool:
     loss, extra = failover.loss, failover.extra
     if loss is None or extra is None or not (extra.harmless and extra.never_acknowledged):
         return False
-    return GtidSet.recorded(extra.never_acknowledged).has_reached(GtidSet.recorded(loss.gtid_set))
+    return GtidSet.recorded(extra.never_acknowledged).covers(GtidSet.recorded(loss.gtid_set))
 
 
 def _join_gtid_sets(*gtid_sets: str) -> str:

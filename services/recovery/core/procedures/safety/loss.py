@@ -31,7 +31,11 @@ from services.recovery.core.procedures.safety.loss_bounds import (
     is_retired,
     with_previous_reading,
 )
-from services.recovery.core.procedures.safety.no_avoidable_loss import find_abandoned, shows_waiting_commits
+from services.recovery.core.procedures.safety.no_avoidable_loss import (
+    find_abandoned,
+    find_hidden_by_own_writes,
+    shows_waiting_commits,
+)
 from services.shared.mysql.extra_transactions import Has, Unknown
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.topology.drift import drift_text, why_loss_hidden
@@ -41,6 +45,8 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
 _NO_REPLAY: Final = "primacy assumes that the rest of its binary log, which shows no other GTID, is not a replay"
+_MAX_SILENCE_BEFORE_END: Final = timedelta(seconds=10)
+"""A crashed process frees its memory before its port closes, and an agent kills one only after the failure timeout."""
 
 
 def estimate_loss(
@@ -56,11 +62,28 @@ def estimate_loss(
     elif not (successor_gtids := holdings[successor.key].everything).is_known:
         reason = "the position of the new primary could not be read"
     else:
-        loss = _estimate_primary_loss(situation, successor, holdings, successor_gtids)
+        loss = _with_end_of_primary(_estimate_primary_loss(situation, successor, holdings, successor_gtids), situation)
         if loss.state is not LossState.UNKNOWN and may_repeat_gtids(situation, successor):
             loss = replace(loss, proof=f"{loss.proof}; {_NO_REPLAY}")
         return with_other_losses(loss, situation, successor, successor_gtids)
     return Loss(LossState.UNKNOWN, "", reason).with_doubt(_why_rows_may_be_missing(situation, successor))
+
+
+def _with_end_of_primary(loss: Loss, situation: Situation) -> Loss:
+    """Return a loss with whether its proof by semi-sync is final, because the primary cannot have run on unobserved.
+
+    A port that refuses connections only after a long silence does not show that: the host may have been cut off, and
+    then have rebooted. Nor does a fencing hook.
+    """
+    if loss.acknowledged.until_time is None:
+        return loss
+    reading = situation.primary.reading
+    end_time = reading.first_refused_time or (situation.now if situation.process_ended else None)
+    # A dry run assumes a crash of a primary that still responds.
+    silence_start = reading.last_seen_time if reading.first_missed_time else end_time
+    was_seen = bool(end_time and silence_start and end_time - silence_start <= _MAX_SILENCE_BEFORE_END)
+    provisional = loss.state is LossState.PROVEN_NONE and not (was_seen and situation.process_ended)
+    return replace(loss, acknowledged=replace(loss.acknowledged, was_seen_to_end=was_seen), provisional=provisional)
 
 
 def with_other_losses(loss: Loss, situation: Situation, successor: Instance, successor_gtids: GtidSet) -> Loss:
@@ -195,6 +218,8 @@ def _compute_loss(
     # The loss is every transaction of the old primary that is known from any source, and that the successor lacks.
     gtid_sets = (primary_gtids, logged_gtids, *(holding.replicated for holding in holdings.values()), *abandoned_gtids)
     lost_gtids = successor_gtids.including(*gtid_sets) - successor_gtids
+    if not is_left_out:
+        lost_gtids = lost_gtids.including(find_hidden_by_own_writes(situation, successor))
 
     doubt = _why_unproven(situation) if is_bounded else evidence
     if doubt:
@@ -203,8 +228,7 @@ def _compute_loss(
         proof = f"{evidence}; the new primary lacks {lost_gtids.count()} of its transactions"
         return Loss(LossState.BOUNDED, str(lost_gtids), proof, lost_gtids.count(), acknowledged)
     proof = f"{evidence}; the new primary has all of its transactions"
-    may_still_run = acknowledged.until_time is not None and not situation.primary_has_ended
-    return Loss(LossState.PROVEN_NONE, "", proof, acknowledged=acknowledged, provisional=may_still_run)
+    return Loss(LossState.PROVEN_NONE, "", proof, acknowledged=acknowledged)
 
 
 def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> bool:

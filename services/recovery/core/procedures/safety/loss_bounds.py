@@ -7,7 +7,7 @@ that contains every acknowledged commit of the old primary. There are three proo
 - Semi-sync: every commit waited for a replica, and enough replicas were read (the same function).
 - Binary log: the agent on the host read the binary log after mysqld had ended (`bound_by_binary_log`).
 
-A proof by semi-sync is *provisional* ("none so far") while the old primary may still run. Its fence decides.
+A proof by semi-sync is *provisional* ("none so far") unless the old primary was seen to end. Its fence decides.
 
 `docs/reference/safety.md#the-stated-loss` lists their assumptions. In the examples, db1 is the old primary, and db2 and
 db3 are its replicas.

@@ -28,6 +28,7 @@ from services.recovery.core.model.servers.positions import (
     get_received_position,
     get_unapplied,
     has_applied_relay_log,
+    with_relay_log_applied,
 )
 from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.model.step import StepKind, StepState
@@ -216,6 +217,20 @@ def find_abandoned(situation: Situation, target: Instance, *, with_imports: bool
     if primary.stalled and shows_waiting_commits(situation):
         missing_by_holder.pop(primary.key, None)
     return {holder: transactions for holder, transactions in missing_by_holder.items() if transactions}
+
+
+def find_hidden_by_own_writes(situation: Situation, successor: Instance) -> GtidSet:
+    """Return the transactions of a MariaDB primary that a successor lacks, although its own writes have passed them.
+
+    For example, a co-primary has received 0-1-100, and has then written 0-2-110. It still lacks 0-1-105. What a
+    reachable server has is left out: the successor must fetch that, or `why_abandons` refuses its promotion.
+    """
+    caught_up, primary = with_relay_log_applied(successor), situation.primary
+    own_domains = caught_up.executed_gtids.domains() - caught_up.executed_gtids.without_writer(successor).domains()
+    if not own_domains or not primary.executed_gtids.is_known:
+        return NO_GTIDS
+    missing_gtids = _find_missing_on_mariadb(caught_up, primary, primary, situation.servers).only_domains(own_domains)
+    return missing_gtids.without(*find_abandoned(situation, caught_up).values())
 
 
 def _find_recorded_on_holder(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet:

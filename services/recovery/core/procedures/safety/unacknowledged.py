@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+from services.recovery.core.model.cluster.drift import get_rewound_gtids
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.model.steps.fence import FenceResult, UnacknowledgedCount
@@ -15,20 +16,13 @@ from services.shared.topology.gtid import GtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import start_time
 
-_CRASH_ASSUMED: Final = (
-    "its binary log ends in a crash, so primacy assumes that it was not killed during a normal shutdown while cut off"
+UNSEEN_END: Final = (
+    "it may have run on while it was cut off, and its restart has erased whether its commits still waited"
 )
-"""An assumption in the loss report for an old MySQL primary whose binary log ends in a crash.
+"""A power cut looks like a partition followed by a crash, in which clients may have seen the waiting commits succeed.
 
-A normal shutdown reports success to commits that wait for semi-sync. If mysqld is killed during that shutdown, its log
-looks as after a power loss, which is far likelier.
-"""
-NO_KILL_ASSUMED: Final = (
-    "it has restarted, so primacy assumes that no KILL QUERY ended such a wait while it was cut off"
-)
-"""An assumption in the loss report for an old MariaDB primary whose count of unacknowledged commits is gone.
-
-A power loss is far likelier than a partition in which a driver ends a commit, followed by a restart.
+On MariaDB, a driver's `KILL QUERY` completes them. On MySQL, a shutdown does, also one that is killed before it has
+closed the binary log. On both, an operator may switch semi-sync off.
 """
 
 
@@ -98,15 +92,26 @@ def is_same_classification(classification: ExtraTransactions | None, extra: Gtid
     if classification is None:
         return False
     parts = classification.never_acknowledged, classification.possibly_acknowledged, classification.unknown
-    return bool(extra.or_empty()) and GtidSet.recorded(*parts) == extra
+    classified = GtidSet.recorded(*parts)
+    return bool(extra.or_empty()) and classified == extra and classified.covers(extra)
 
 
 def is_unacknowledged_surplus(surplus: Comparison, member: MemberRecord | None) -> bool:
     """Return whether the record proves that no client saw any of the errant transactions of a member committed."""
     if member is None or member.errant is None or not member.has_unacknowledged_surplus or isinstance(surplus, Unknown):
         return False
-    never_acknowledged = GtidSet.recorded(member.errant.never_acknowledged)
-    return not isinstance(surplus, Has) or never_acknowledged.has_reached(surplus.transactions)
+    if not isinstance(surplus, Has):
+        return True
+    is_classified = GtidSet.recorded(member.errant.never_acknowledged).covers(surplus.transactions)
+    return is_classified and not has_rewound_gtids(member, surplus.transactions)
+
+
+def has_rewound_gtids(member: MemberRecord | None, extra: GtidSet) -> bool:
+    """Return whether a server's errant GTIDs include some that its rewind has cut, so that clients may have seen them.
+
+    MySQL keeps the GTID of a commit that had completed. And a write after the start gets the first GTID that was cut.
+    """
+    return bool((extra & GtidSet.recorded(get_rewound_gtids(member))).or_empty())
 
 
 def _classify_by_bound(
@@ -136,16 +141,10 @@ def _classify_by_bound(
     doubt, is_possibly_acknowledged = _why_bound_ends(acknowledged, history, mysql=mysql)
     if not doubt:
         reason = "it waited for a replica to receive each commit, and the unacknowledged ones were still waiting"
-        if not acknowledged.process_ended and _has_started_since(acknowledged, history):
-            reason += f"; {_CRASH_ASSUMED if mysql else NO_KILL_ASSUMED}"
         return ExtraTransactions(str(beyond_bound), str(within_bound), reason=reason)
     if is_possibly_acknowledged:
         return ExtraTransactions(possibly_acknowledged=str(extra), reason=doubt)
     return ExtraTransactions(possibly_acknowledged=str(within_bound), unknown=str(beyond_bound), reason=doubt)
-
-
-def _has_started_since(acknowledged: AcknowledgedTransactions, history: FormerPrimaryHistory) -> bool:
-    return bool(history.start_time and acknowledged.found_time and history.start_time > acknowledged.found_time)
 
 
 def _why_bound_ends(
@@ -158,7 +157,7 @@ def _why_bound_ends(
     if history.start_time is None or history.fenced_time is None or acknowledged.found_time is None:
         return "it is not known whether it restarted since its failover", False
     # A supervisor may start the next process before the failover has found the bound.
-    has_restarted = acknowledged.process_ended or _has_started_since(acknowledged, history)
+    has_restarted = acknowledged.process_ended or history.start_time > acknowledged.found_time
     wait_end_time = history.start_time if has_restarted else history.fenced_time
     if acknowledged.until_time is not None and wait_end_time >= acknowledged.until_time:
         return "its wait for replicas may have timed out before it stopped or became read-only", True
@@ -174,6 +173,8 @@ def _why_bound_ends(
         return "it was shut down normally, at which MySQL acknowledges waiting commits", True
     if mysql and history.was_shut_down is None:
         return "its binary log does not show that it crashed, and a normal shutdown acknowledges waiting commits", False
+    if not acknowledged.was_seen_to_end:
+        return UNSEEN_END, True
     position_at_failover, position_at_fence = acknowledged.log_position, history.log_end
     # Each start begins a new file, so a single start leaves the log exactly one file further.
     if (

@@ -369,6 +369,9 @@ def _with_errant(member: MemberRecord, recovery: Recovery) -> MemberRecord:
     if recovery.counts_as_promotion:
         acknowledged = recovery.loss.acknowledged if recovery.loss is not None else None
         return replace(member, acknowledged=acknowledged, errant=recovery.extra)
+    kill = recovery.last_step(StepKind.KILL)
+    if member.acknowledged is not None and kill is not None and kill.state is StepState.DONE:  # The rewind may fail.
+        member = replace(member, acknowledged=replace(member.acknowledged, was_seen_to_end=True))
     if member.role is Role.COPYING and recovery.extra is not None and recovery.extra.is_empty:
         return member  # An earlier copy has deleted them. Their classification allows its repetition.
     return replace(member, errant=recovery.extra or member.errant)

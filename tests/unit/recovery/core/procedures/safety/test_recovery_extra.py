@@ -9,11 +9,13 @@ from typing import Any
 import pytest
 
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
+from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.model.steps.fence import UnacknowledgedCount
 from services.recovery.core.procedures.safety.unacknowledged import (
     FormerPrimaryHistory,
     classify_errant,
     is_same_classification,
+    is_unacknowledged_surplus,
 )
 from services.shared.mysql.extra_transactions import (
     Comparison,
@@ -25,7 +27,9 @@ from services.shared.mysql.extra_transactions import (
     never_sent,
 )
 from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.gtid import MariadbGtidSet, MysqlGtidSet
+from services.shared.topology.role import Role
 from services.shared.topology.server import MariadbGtidState
 from tests.support.recovery.topologies import NOW, READ, gtids, mariadb_primary, primary, replica, uuid
 
@@ -34,7 +38,9 @@ EXTRA = MysqlGtidSet.parse(f"{U}:96-105")
 FAILED_OVER = NOW - timedelta(minutes=10)
 SOON, LATE = FAILED_OVER + timedelta(seconds=5), NOW + timedelta(days=300)
 LOG = BinlogPosition("binlog.000009", 4)
-BOUND = AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), LATE, FAILED_OVER, True, LOG)
+BOUND = AcknowledgedTransactions(
+    AcknowledgedState.BOUNDED, gtids(100), LATE, FAILED_OVER, True, LOG, was_seen_to_end=True
+)
 SAME = FormerPrimaryHistory(NOW, NOW - timedelta(hours=5), wrote_since_start=True, was_waiting=True)
 """The process that was the primary: it hung and woke up."""
 
@@ -46,12 +52,14 @@ def anew(wrote: bool | None, *, was_shut_down: bool | None = False, starts: int 
 
 NEVER, POSSIBLY = f"{U}:101-105", f"{U}:96-100"
 ALL = str(EXTRA)
-CUT_OFF = replace(BOUND, process_ended=False)
+CUT_OFF = replace(BOUND, process_ended=False, was_seen_to_end=False)
 
 CASES = [
     pytest.param(CUT_OFF, anew(False, was_shut_down=True), ("", ALL, ""), id="cut off, then shut down"),
     pytest.param(CUT_OFF, anew(False, was_shut_down=None), ("", POSSIBLY, NEVER), id="cut off, end not known"),
-    pytest.param(CUT_OFF, anew(False), (NEVER, POSSIBLY, ""), id="power loss"),
+    pytest.param(CUT_OFF, anew(False), ("", ALL, ""), id="power loss, or cut off before a crash"),
+    pytest.param(replace(CUT_OFF, process_ended=True), anew(False), ("", ALL, ""), id="refused after a long silence"),
+    pytest.param(replace(CUT_OFF, was_seen_to_end=True), anew(False), (NEVER, POSSIBLY, ""), id="killed by its agent"),
     pytest.param(BOUND, anew(False), (NEVER, POSSIBLY, ""), id="started anew, wrote nothing"),
     pytest.param(BOUND, anew(False, was_shut_down=True), ("", ALL, ""), id="shut down before the failover"),
     pytest.param(BOUND, anew(False, was_shut_down=None), ("", POSSIBLY, NEVER), id="not known to have crashed"),
@@ -138,6 +146,25 @@ def test_mariadb_commits_are_unacknowledged_only_with_an_unchanged_count(
     )
     history = FormerPrimaryHistory(NOW, NOW - 2 * hour, True, was_waiting=True, unacknowledged=at_fence)
     assert getattr(classify_errant(lost, bound, history), part) == str(lost)
+
+
+@pytest.mark.parametrize(
+    ("surplus", "rewound", "is_rebuilt"),
+    [
+        pytest.param("0-1-101-102", "", True, id="the classified ones"),
+        pytest.param("0-3-101-103", "", False, id="a write of another server with the same numbers"),
+        pytest.param("0-1-101-101", "0-1-101-105", False, id="a write after the rewind has reused a number"),
+    ],
+)
+def test_mariadb_sequence_numbers_alone_permit_no_rebuild(surplus: str, rewound: str, is_rebuilt: bool) -> None:
+    drift = (Drift(Cause.REWOUND, rewound),) if rewound else ()
+    member = MemberRecord(U, primary().key, Role.DIVERGED, errant=ExtraTransactions("0-1-101-105"), drift=drift)
+    assert is_unacknowledged_surplus(Has(MariadbGtidSet.parse(surplus)), member) is is_rebuilt
+
+
+def test_classification_does_not_hold_for_the_same_numbers_of_another_writer() -> None:
+    assert is_same_classification(ExtraTransactions("0-1-101-105"), MariadbGtidSet.parse("0-1-101-105"))
+    assert not is_same_classification(ExtraTransactions("0-1-101-105"), MariadbGtidSet.parse("0-3-101-105"))
 
 
 def test_nothing_extra_is_harmless() -> None:

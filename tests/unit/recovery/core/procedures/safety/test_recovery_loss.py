@@ -182,6 +182,23 @@ def test_mariadb_waits_for_one_acknowledgement() -> None:
     assert found.state is LossState.PROVEN_NONE
 
 
+@pytest.mark.parametrize("is_co_primary", [False, True])
+@pytest.mark.parametrize("replica_position", ["0-1-100", ""])
+@pytest.mark.parametrize(("received", "lost"), [(100, "0-1-101-105"), (105, "")])
+def test_own_writes_of_a_mariadb_successor_hide_no_loss(is_co_primary, replica_position, received, lost) -> None:
+    successor = mariadb_replica("a", received, semi_sync=ACKER)
+    own = f"0-{successor.server_id}-110"
+    state = MariadbGtidState(replica_position, f"0-1-100,{own}")
+    successor = replace(successor, executed_gtid_set=own, mariadb_gtid_state=state)
+    failed = mariadb_primary(
+        semi_sync=replace(SEMI_SYNC, wait_for_replica_count=None, clients=1),
+        executed_gtid_set="0-1-105",
+        mariadb_gtid_state=MariadbGtidState("", "0-1-105"),
+        channels=(replace(successor.channels[0], source=successor.key),) if is_co_primary else (),
+    )
+    assert loss(failed, successor).gtid_set == lost
+
+
 def frozen(name: str, received: tuple[int, int], applied: tuple[int, int]) -> Instance:
     """Return a MariaDB replica; each progress is an offset in the primary's log, and a sequence number."""
     return mariadb_replica(
