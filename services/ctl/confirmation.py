@@ -20,6 +20,7 @@ _DRY_RUN_SINCE_0_4: Final = (
     policy_pb2.AcknowledgeRequest,
     recovery_pb2.CancelRecoveryRequest,
     recovery_pb2.StartRecoveryRequest,
+    recovery_pb2.StartRejoinRequest,
 )
 """A node of 0.3 ignores `validate_only` in these requests, and carries them out."""
 
@@ -34,6 +35,10 @@ async def dry_run(session: CommandSession[Any], call: Call[Any]) -> Any:
     """Return the response to a call with `validate_only`."""
     if not await _has_dry_run(session, call):
         raise CtlError("this command has no plan until the upgrade of all nodes is finished", Exit.REFUSED)
+    return await _send_dry_run(session, call)
+
+
+async def _send_dry_run(session: CommandSession[Any], call: Call[Any]) -> Any:
     request = call.request
     request.validate_only = True
     try:
@@ -43,19 +48,27 @@ async def dry_run(session: CommandSession[Any], call: Call[Any]) -> Any:
 
 
 async def confirm_plan(
-    session: CommandSession[Any], call: Call[Any], impact_of: Callable[[Any], Impact], *, skip: bool
+    session: CommandSession[Any],
+    call: Call[Any],
+    impact_of: Callable[[Any], Impact],
+    *,
+    skip: bool,
+    may_lose_data: bool = True,
 ) -> None:
-    """At a terminal, bind a call to its plan, which `impact_of` finds in a response; a script is never asked."""
+    """At a terminal, bind a call to its plan, which `impact_of` finds in a response; a script is never asked.
+
+    A node of an earlier release describes no plan. The person is then asked, if the call `may_lose_data` there.
+    """
     if skip or not can_ask(session.output):
         return
-    if not await _has_dry_run(session, call):
-        _ask("Until the upgrade is finished, the nodes cannot say what this gives up. Continue?")
+    impact = impact_of(await _send_dry_run(session, call)) if await _has_dry_run(session, call) else Impact()
+    if not impact.headline:
+        if may_lose_data:
+            _ask("Until the upgrade is finished, the nodes cannot say what this gives up. Continue?")
         return
-    impact = impact_of(await dry_run(session, call))
     if impact.gives_up:
         session.show_progress(*impact_lines(impact))
-    # A node of an earlier release describes no plan, which does not mean that nothing is given up.
-    bind(call.request, impact, asks=gives_up_data(impact) or not impact.headline)
+    bind(call.request, impact, asks=gives_up_data(impact))
 
 
 def _ask(question: str) -> None:

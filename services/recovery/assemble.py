@@ -443,6 +443,7 @@ class _Parts:
                 apart(ErrantTransactions(app).run),
                 apart(BinaryLogs(app).run),
                 apart(Drills(app, self.planned_work, self.health.clusters).run),
+                apart(self.planned_work.finish_drains),
                 apart(self.verifier.run),
                 apart(self.events.run),
                 apart(self.hook_checks.run),

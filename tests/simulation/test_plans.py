@@ -18,12 +18,14 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from services.ctl.client import CLUSTERS, GROUP, PLANNED_WORK, RECOVERY, REGISTRY, TOPOLOGY, Api
 from services.recovery.api.actions import list_actions
 from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.rpc.status import parse_error
 from services.shared.runtime.security.callers import Caller, set_caller
 from services.shared.runtime.security.roles import Role
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.nemesis import Action
+from tests.simulation.promises import health_of
 from tests.simulation.test_promises import STRICT, THREE, run
 from tests.simulation.test_roles import inject, recoveries, recovery_node, wait
 from tests.simulation.test_roles import run as succeed
@@ -209,6 +211,91 @@ def test_drain_of_a_replica_is_refused_once_that_is_the_primary() -> None:
     run(script, THREE, STRICT, node_count=1)
 
 
+def test_consent_to_lose_the_spare_replica_is_none_to_lose_the_last_one() -> None:
+    async def script(fleet: Fleet) -> None:
+        drain = planned_work_pb2.DrainRequest(instance=R1)
+        of_spare = await impact_of(fleet, PLANNED_WORK, drain)
+        await succeed(fleet, f"drain {R2}")
+        assert "too few" in texts(await new_plan(fleet, PLANNED_WORK, drain, of_spare), PROTECTION)
+        await succeed(fleet, f"undrain {R2}")
+
+    run(script, THREE, "--durability strict --degrade-after 5s", node_count=1)
+
+
+@pytest.mark.parametrize(
+    ("topology", "policy", "site"),
+    [
+        (THREE, STRICT, ""),
+        (THREE, STRICT, "dc1"),
+        ("p@dc1 -> r1@dc2", "--durability strict --degrade-after 5s", ""),
+        ("p@dc1 -> r1@dc2", "--durability semi-sync", ""),
+    ],
+    ids=["three", "only the primary", "strict pair", "semi-sync pair"],
+)
+def test_confirmed_roll_runs_to_its_end_also_after_an_interruption(topology: str, policy: str, site: str) -> None:
+    async def script(fleet: Fleet) -> None:
+        roll = planned_work_pb2.RollRequest(cluster=P, client_id="test", begin=True, site=site)
+        roll.confirmed.CopyFrom(await impact_of(fleet, PLANNED_WORK, roll))
+        assert (await fleet.workstation.until_idle(roll)).ready
+        roll.client_id, first = "repetition", texts(roll.confirmed, PROTECTION)
+        roll.confirmed.CopyFrom(await impact_of(fleet, PLANNED_WORK, roll))
+        assert texts(roll.confirmed, PROTECTION) == first != ""
+        while (response := await fleet.workstation.until_idle(roll)).ready:
+            roll.begin, roll.serviced = False, response.ready
+        assert (response.progress.done, response.roll.finished[-1]) == (True, P)
+
+    run(script, topology, policy, node_count=1)
+
+
+def test_confirmed_roll_does_not_replace_a_primary_that_its_plan_did_not_name() -> None:
+    async def script(fleet: Fleet) -> None:
+        roll = planned_work_pb2.RollRequest(cluster=P, client_id="test", begin=True)
+        roll.confirmed.CopyFrom(await impact_of(fleet, PLANNED_WORK, roll))
+        assert (await fleet.workstation.until_idle(roll)).ready == R1
+        await succeed(fleet, f"undrain {R1}")
+        await succeed(fleet, f"switchover {P} --to {R2}")
+        roll.begin, roll.serviced = False, R1
+        roll.serviced = (await fleet.workstation.until_idle(roll)).ready
+
+        error = await refusal_of(fleet.workstation.until_idle(roll))
+
+        assert (parse_error(error).reason, str(fleet.clusters[0].published.key)) == ("PLAN_CHANGED", R2)
+
+    run(script, THREE, STRICT, node_count=1)
+
+
+@pytest.mark.parametrize(("server", "loses_leader"), [(R1, False), (P, False), (R1, True)])
+def test_leader_finishes_a_drain_whose_caller_has_left(server: str, loses_leader: bool) -> None:
+    async def script(fleet: Fleet) -> None:
+        drain = planned_work_pb2.DrainRequest(instance=server)
+        assert not (await fleet.workstation.read(PLANNED_WORK, drain)).progress.done
+        assert (await labels(fleet, instance=server))[-2:] == ["Drain", "Undrain"]
+        if loses_leader:
+            next(node for node in fleet.nodes if node.leads).kill((Service.CONSENSUS, Service.RECOVERY))
+        await wait(fleet, 40)
+
+        assert "Drain" not in await labels(fleet, instance=server)
+        assert [entry.clients_left for entry in health_of(fleet).planned_work.drained] == [True]
+        assert len(recoveries(fleet, RecoveryKind.SWITCHOVER)) == (server == P)
+        await succeed(fleet, f"undrain {server}")
+
+    run(script, THREE, STRICT, node_count=3 if loses_leader else 1)
+
+
+def test_primary_stays_in_service_if_the_switchover_of_an_unattended_drain_fails() -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, _ = fleet.clusters[0].members
+        await fleet.workstation.read(PLANNED_WORK, planned_work_pb2.DrainRequest(instance=P, successor=R1))
+        r1.kill()
+        await wait(fleet, 90)
+
+        assert [switchover.state.succeeded for switchover in recoveries(fleet, RecoveryKind.SWITCHOVER)] == [False]
+        assert (fleet.clusters[0].published, list(health_of(fleet).planned_work.drained)) == (p, [])
+        r1.start()
+
+    run(script, THREE, STRICT, node_count=1)
+
+
 def test_confirmed_retirement_runs_to_its_end() -> None:
     async def script(fleet: Fleet) -> None:
         retire = planned_work_pb2.RetireServerRequest(instance=P)
@@ -346,6 +433,8 @@ def test_goal_that_is_reached_is_a_success_that_changes_nothing() -> None:
             f"switchover {P} --to {P}",
             f"failover {P} --to {P}",
             f"cluster enable-gtid {P}",
+            f"server relocate {R1} --replicas --below {P}",
+            f"server replication reset {P}",
         ):
             for option in ("--plan", ""):
                 await succeed(fleet, f"{line} {option}")
@@ -356,6 +445,37 @@ def test_goal_that_is_reached_is_a_success_that_changes_nothing() -> None:
         assert not await fleet.workstation.run(f"server rejoin {P}")
 
     run(script, THREE, node_count=1)
+
+
+def test_request_that_has_succeeded_succeeds_again() -> None:
+    async def script(fleet: Fleet) -> None:
+        for line in (
+            f"server relocate {R1} --take-siblings",
+            f"server relocate {R1} --replicas --below {P}",
+            f"server replication reset {R2}",
+            f"server rejoin {R2}",
+        ):
+            for is_repetition in (False, True):
+                await succeed(fleet, line)
+                assert ("Nothing to change: " in fleet.workstation.output) is is_repetition
+                await wait(fleet, 2)
+        await succeed(fleet, f"cluster upstream remove {P}")
+        await succeed(fleet, f"cluster name set {P} shop")
+        await wait(fleet, 1)
+        await succeed(fleet, f"cluster split {P} --name shop")
+        assert not await fleet.workstation.run(f"server relocate {P} --replicas --below {R1} --only typo")
+
+    run(script, THREE, "--durability async", node_count=1)
+
+
+def test_promotion_of_the_active_standby_changes_nothing() -> None:
+    async def script(fleet: Fleet) -> None:
+        await succeed(fleet, f"switchover {P} --to dr")
+        for command in ("switchover", "failover"):
+            await succeed(fleet, f"{command} {P} --to dr")
+            assert "Nothing to change: s1.dc3:3306 is already the primary" in fleet.workstation.output
+
+    run(script, "p@dc1 -> r1@dc2 s1@dc3(s2@dc3)", standby_site="dc3", node_count=1)
 
 
 def test_skip_is_bound_to_its_transaction() -> None:

@@ -33,6 +33,7 @@ from services.ctl.views.cluster import declaration_lines, standbys_lines
 
 _RECOVERY_OPEN: Final = "RECOVERY_OPEN"
 _AGAIN_S: Final = 1.0
+_IMPACT: Final = attrgetter("declaration.impact")
 
 RecordSession = CommandSession[pb.Declaration]
 AcceptLossOption = Annotated[
@@ -88,11 +89,13 @@ async def resume(
 ) -> None:
     """End the pause of a cluster, and record its only writable member as the primary.
 
-    Exit code 1 if several members are writable, or if the new primary lacks transactions of another member.
+    Exit code 1 if several members are writable, or if a loss of transactions is not accepted.
     """
     request = pb.ResumeClusterRequest(
         cluster=cluster, accept_loss=accept_loss, owner=requester(), reason=reason, validate_only=plan
     )
+    call = CLUSTERS.call(lambda stub: stub.ResumeCluster, request)
+    await confirm_plan(session, call, _IMPACT, skip=accept_loss or plan, may_lose_data=False)
     await _declare(session, request)
 
 
@@ -117,6 +120,8 @@ async def adopt(
         instance=parse_endpoint(instance), accept_loss=accept_loss, owner=requester(), reason=reason, validate_only=plan
     )
     request.expected_epoch = await expected_epoch(session.suite, request.instance, expect_epoch)
+    call = CLUSTERS.call(lambda stub: stub.AdoptPrimary, request)
+    await confirm_plan(session, call, _IMPACT, skip=accept_loss or plan, may_lose_data=False)
     await _declare(session, request)
 
 
@@ -334,7 +339,7 @@ async def _forget(
     session: RecordSession, request: pb.ForgetMembersRequest, *, undo_settings: bool | None, yes: bool
 ) -> None:
     call = CLUSTERS.call(lambda stub: stub.ForgetMembers, request)
-    await confirm_plan(session, call, attrgetter("declaration.impact"), skip=yes or request.validate_only)
+    await confirm_plan(session, call, _IMPACT, skip=yes or request.validate_only)
     if undo_settings is None and not request.validate_only and can_ask(session.output):
         planned = await dry_run(session, call)
         undo_settings = planned.settings_remain and offer_undoing(session, planned.declaration.effects)

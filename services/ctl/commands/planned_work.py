@@ -44,6 +44,7 @@ from services.shared.runtime.system import new_uuid
 _MAX_CALL_S: Final = 10
 """The longest wait of one call, and so the interval between two reports of progress."""
 _REPEAT: Final = "the progress is recorded: repeat the command to continue"
+_IMPACT: Final = attrgetter("progress.impact")
 
 WorkSession = CommandSession[pb.Progress]
 ServerArgument = Annotated[str, typer.Argument(metavar="[HOST:PORT]", help="One server; or use --host or --site.")]
@@ -153,7 +154,9 @@ async def drain(
         force=force,
         validate_only=plan,
     )
-    await _Work(session, wait_timeout).complete(request, f"{instance or host or site} is drained, and may be stopped")
+    work, call = _Work(session, wait_timeout), PLANNED_WORK.call(lambda stub: stub.Drain, request)
+    await confirm_plan(session, call, _IMPACT, skip=plan, may_lose_data=False)
+    await work.complete(request, f"{instance or host or site} is drained, and may be stopped")
 
 
 @command(timeout="30s")
@@ -238,6 +241,8 @@ async def roll(
         force=force,
         validate_only=plan,
     )
+    call = PLANNED_WORK.call(lambda stub: stub.Roll, request)
+    await confirm_plan(session, call, _IMPACT, skip=plan, may_lose_data=False)
     with continues(_REPEAT):
         while (response := await work.until_idle(request)).ready:
             count = f"{len(response.roll.finished) + 1} of {len(response.roll.finished) + len(response.roll.remaining)}"
@@ -327,7 +332,7 @@ async def retire(
         validate_only=plan,
     )
     call = PLANNED_WORK.call(lambda stub: stub.RetireServer, request)
-    await confirm_plan(session, call, attrgetter("progress.impact"), skip=yes or plan)
+    await confirm_plan(session, call, _IMPACT, skip=yes or plan)
     if undo_settings is None and not plan and can_ask(session.output):
         planned = await dry_run(session, call)
         undo_settings = planned.settings_remain and offer_undoing(session, planned.progress.effects)

@@ -28,7 +28,7 @@ from services.ctl.text import (
 )
 from services.ctl.views.impact import consequence_lines
 from services.shared.mapping import mapping
-from services.shared.narration.recoveries import format_outage, name_procedure
+from services.shared.narration.recoveries import format_outage, name_drain_state, name_procedure
 from services.shared.topology.drift import Drift, drift_text
 
 _drift_from_proto = mapping(Drift, topology_pb2.Drift)[1]
@@ -135,7 +135,7 @@ def planned_work_lines(cluster: health_pb2.ClusterHealth, now: datetime) -> list
     work, lines = cluster.planned_work, list[Line]()
     for server in work.drained:
         since = f" by {server.owner} for {age_text(server.begin_time, now)}: {server.reason}"
-        lines.append(line(warn(f"{server.endpoint} is drained"), since))
+        lines.append(line(warn(f"{server.endpoint} is {name_drain_state(server)}"), since))
     if work.roll.remaining:
         lines.append(line(warn(f"rolling restart by {work.roll.owner}"), f", left: {', '.join(work.roll.remaining)}"))
     if work.drill.problem:
@@ -167,7 +167,7 @@ def _pause_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
 
 def declaration_lines(declaration: cluster_pb2.Declaration, *, is_plan: bool) -> list[Line]:
     lines = [line(effect) for effect in declaration.effects]
-    for abandoned in declaration.abandoned:
+    for abandoned in () if is_plan and declaration.impact.gives_up else declaration.abandoned:
         what = abandoned.gtid_set or "unknown transactions: it could not be compared"
         lines.append(line(bad("given up"), f" on {endpoint_text(abandoned.instance)}: {what}"))
     return wrapped(

@@ -19,7 +19,7 @@ from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, report_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.shared.narration.loss import count_lost, name_loss
-from services.shared.narration.recoveries import format_outage, narrate
+from services.shared.narration.recoveries import format_outage, name_drain_state, narrate
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.instance import PromotionRule
@@ -205,7 +205,7 @@ def health_row(cluster: health_pb2.ClusterHealth) -> Row:
         roles=_roles(cluster) or None,
         replicas={replica.endpoint: _verdict(replica) for replica in cluster.replicas} or None,
         lastPromotion=MessageToDict(cluster.last_promotion) or None,
-        drained={server.endpoint: _absence(server) for server in drained} or None,
+        drained={server.endpoint: _absence(server) | {"kind": name_drain_state(server)} for server in drained} or None,
         drill=MessageToDict(cluster.planned_work.drill) or None,
         verifications=list(map(MessageToDict, cluster.planned_work.verifications)) or None,
     )

@@ -100,6 +100,9 @@ def _list_for_server(node: RecoveryNode, cluster: Cluster, server: Instance) -> 
         elif is_primary or (primary is None and not server.channels):
             yield _action("Make writable", advised.read_only(key, on=False))
     if key in cluster.drained:
+        drains = () if cluster.record is None else cluster.record.planned_work.drained
+        if any(drain.endpoint == key and not (drain.clients_left or drain.joining) for drain in drains):
+            yield _action("Drain", advised.drain(key))
         yield _action("Undrain", advised.undrain(key))
     else:
         if primary is not None and server.group is None and (may_change or not is_primary):

@@ -55,6 +55,7 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
             accept_loss=request.accept_loss,
             dry_run=request.validate_only,
             reason=request.reason,
+            confirmed=confirmed_of(request),
         )
         return pb.ResumeClusterResponse(declaration=_to_proto(outcome))
 
@@ -67,6 +68,7 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
             accept_loss=request.accept_loss,
             dry_run=request.validate_only,
             reason=given["reason"],
+            confirmed=confirmed_of(request),
         )
         return pb.AdoptPrimaryResponse(declaration=_to_proto(outcome))
 
@@ -193,4 +195,5 @@ def _to_proto(outcome: Outcome) -> pb.Declaration:
             pb.AbandonedTransactions(instance=str(key), gtid_set=abbreviated(gtids)) for key, gtids in abandoned
         ],
         members=roles_to_proto(outcome.record.members if outcome.record is not None else ()),
+        impact=outcome.impact,
     )

@@ -210,7 +210,9 @@ class Requests:
         self._require_epoch(cluster, expected.epoch)
         primary = self._primary_of(cluster)[0]
         cluster_id = primary.cluster_id
-        if self._known_as(options.successor) == primary.key and (await self._node.executor.read(primary)).takes_writes:
+        is_active = bool(options.standby) and options.standby == self._node.cluster(cluster_id).active_subcluster
+        is_named = is_active or self._known_as(options.successor) == primary.key
+        if is_named and (await self._node.executor.read(primary)).takes_writes:
             raise GoalReached(str(primary.key), f"{primary.key} is already the primary")
         event_count = self._state.recovery_events[cluster_id]
         planned = await self._plan_promotion(cluster, kind, options, expected)
@@ -462,7 +464,8 @@ class Requests:
         if listed is not None and snapshot.uuid_of(snapshot.known_as(listed.endpoint)) not in ("", listed.server_uuid):
             reason = f"another server has the address of the primary {listed.endpoint}"
             return refuse_plan(situation, (), PlanRefusal.VETO, reason)
-        return self._dry_run(replace(situation, cluster=replace(cluster, snapshot=snapshot), target=present))
+        planned = self._dry_run(replace(situation, cluster=replace(cluster, snapshot=snapshot), target=present))
+        return replace(planned, closes_writes=situation.subject.takes_writes)
 
     def primary_key(self, cluster: str) -> InstanceKey:
         """Return the endpoint of the primary of a cluster, given its ID, its alias or a member."""

@@ -1,19 +1,21 @@
 """Carries out planned maintenance, such as drains and rolling restarts; see `core/procedures/planned_work`.
 
 A request reads its clusters and runs their next *moves* (single actions, such as a switchover) until none is left or
-its wait expires. It keeps no state, so a client continues on any leader by repeating the request.
+its wait expires. It keeps no state, so a client continues on any leader by repeating the request. If the client of a
+drain has left, the leader finishes it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, NoReturn, TypeVar
 
 from primacy.advice.v1.impact_pb2 import Impact
 from primacy.recovery.v1.health_pb2 import ClusterHealth
@@ -58,6 +60,7 @@ from services.shared.registry.items import moment
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
     DependencyUnavailable,
+    DomainError,
     EpochChanged,
     InstanceUnknown,
     NoLeader,
@@ -69,9 +72,13 @@ from services.shared.runtime.system import new_uuid
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
+log = logging.getLogger(__name__)
+
 _AGENT_CHECK_S: Final = 10
 """Seconds to wait for a host's agent to check a just restarted server that an operator is adding to a cluster."""
 _AGAIN_S: Final = 0.5
+_UNATTENDED_S: Final = 4.0
+"""A client that follows its drain calls again at once, so it has left after this time without a call."""
 _WAIT_FOR_WRITES: Final = timedelta(minutes=5)
 _SWITCHOVERS_AT_ONCE: Final = 4
 """Limit on concurrent switchovers: a site may have hundreds of primaries, and switchovers slow each other."""
@@ -153,6 +160,7 @@ class PlannedWorkRequests:
         self._health = health
         self._admission = admission
         self._starting = asyncio.Lock()
+        self._unattended: set[str] = set()
 
     async def drain(self, scope: Scope, terms: DrainOptions, wait: timedelta, *, dry_run: bool = False) -> Progress:
         servers = self._servers(scope)
@@ -173,10 +181,13 @@ class PlannedWorkRequests:
 
         def plan(place: JobContext) -> tuple[Sequence[InstanceKey], Sequence[str]]:
             """Return the servers to take out of service, and the effects; none while other work is running."""
-            if not dry_run and self._state.open_record(place.record.cluster_id) is not None:
+            is_busy = self._state.open_record(place.record.cluster_id) is not None
+            if not dry_run and is_busy:
                 return (), ()
-            new = [key for key in servers[place.record.cluster_id] if dry_run or place.drain_of(key) is None]
-            return new, drains.plan_drain(place, new, terms.successor)
+            keys, due = servers[place.record.cluster_id], place.primary.key if dry_run and not is_busy else None
+            new = [key for key in keys if key == due or place.drain_of(key) is None]
+            begun = [f"the drain of {key} has begun already" for key in keys if key not in new]
+            return new, [*begun, *drains.plan_drain(place, new, terms.successor)]
 
         if dry_run or len(jobs) > 1:  # If one cluster refuses, no other one is changed.
             impacts = []
@@ -189,6 +200,29 @@ class PlannedWorkRequests:
                 return replace(progress, impact=impact)
             require_confirmed(impact, terms.confirmed)
         return await self._advance(jobs, wait, progress)
+
+    async def finish_drains(self) -> NoReturn:
+        """Continue the drains that no request follows any more, such as after a dialog was closed."""
+        refused: set[str] = set()
+
+        async def finish(cluster_id: str) -> None:
+            try:
+                await self._run(_Job(cluster_id, drains.finish_drains), Progress())
+            except DomainError as error:
+                log.warning("recovery.drain_interrupted", extra={"cluster": cluster_id, "problem": str(error)})
+                if isinstance(error, WorkRefused):
+                    refused.add(cluster_id)
+
+        while True:
+            records, now = self._state.primaries if self._state.ready and self._node.may_act else {}, utc_now()
+            self._unattended = {
+                key
+                for key, record in records.items()
+                if record.planned_work.drained and drains.list_unfinished_drains(record.planned_work, now)
+            }
+            await asyncio.sleep(_UNATTENDED_S)
+            refused &= self._unattended  # A new request gets a new attempt.
+            await asyncio.gather(*map(finish, sorted(self._unattended - refused)))
 
     def _require_drain_allowed(self, cluster_id: str, keys: Sequence[InstanceKey]) -> None:
         """Raise `ObserveOnly` if a drain needs a switchover or must move replicas, and the mode is not `act`.
@@ -446,6 +480,7 @@ class PlannedWorkRequests:
         progress, deadline = progress or Progress(), utc_now() + wait
         with _keeping_effects(progress):
             while True:
+                self._unattended -= {job.cluster_id for job in jobs}
                 outcomes = await asyncio.gather(*(self._run(job, progress) for job in jobs), return_exceptions=True)
                 for outcome in outcomes:
                     if isinstance(outcome, BaseException):

@@ -32,6 +32,15 @@ def give_up(impact: Impact, kind: Consequence.Kind.ValueType, key: str, text: st
     impact.gives_up.sort(key=lambda consequence: consequence.kind)
 
 
+def give_up_acknowledgers(impact: Impact, text: str, cluster_id: str = "") -> None:
+    """Add the loss of semi-sync replicas, unless `text` is empty.
+
+    The text is part of the key, because consent to lose the spare replica is none to lose the last one.
+    """
+    if text:
+        give_up(impact, PROTECTION, f"semi-sync {cluster_id} {text}", text)
+
+
 def gives_up_data(impact: Impact) -> bool:
     return any(consequence.kind == DATA for consequence in impact.gives_up)
 
@@ -40,6 +49,11 @@ def get_confirmed_successor(confirmed: Impact | None, primary: str | None = None
     """Return the server that a confirmed plan promotes, in place of `primary` if that is given; "" if it names none."""
     changes = confirmed.primary_changes if confirmed is not None else ()
     return next((change.successor for change in changes if primary in (None, change.instance)), "")
+
+
+def is_confirmed(impact: Impact, confirmed: Impact) -> bool:
+    """Return whether a plan does and gives up no more than the confirmed one."""
+    return not any(_find_unconfirmed(impact, confirmed))
 
 
 def require_confirmed(impact: Impact, confirmed: Impact | None) -> None:

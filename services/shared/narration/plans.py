@@ -9,7 +9,7 @@ from primacy.advice.v1.impact_pb2 import Impact
 from primacy.recovery.v1 import change_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.shared.narration.impact import DATA, PROTECTION, WRITES, as_sentence, give_up
+from services.shared.narration.impact import DATA, PROTECTION, WRITES, as_sentence, give_up, give_up_acknowledgers
 from services.shared.narration.loss import count_transactions, describe_transactions
 from services.shared.narration.recoveries import FAILOVERS, name_procedure, narrate, summarize_change, summarize_plan
 from services.shared.topology.gtid import GtidSet
@@ -20,7 +20,7 @@ _UNTIL_PROMOTION: Final = "It can be cancelled until the promotion begins; its c
 _ROLLED_BACK: Final = "It can be cancelled; its changes are then rolled back."
 _CANCELLATIONS: Final[Mapping[int, str]] = {
     **dict.fromkeys((*FAILOVERS, pb.RECOVERY_KIND_SWITCHOVER), _UNTIL_PROMOTION),
-    pb.RECOVERY_KIND_REJOIN: "It can be cancelled until the server is attached, which then stays read-only.",
+    pb.RECOVERY_KIND_REJOIN: "It can be cancelled until replication starts; the server then stays read-only.",
     pb.RECOVERY_KIND_REBUILD: "It can be cancelled, but once the copy has begun, the old data is gone:"
     " the server then stays detached, and needs another rebuild.",
 }
@@ -83,10 +83,13 @@ def describe_plan(plan: pb.Plan, *, is_cancellable: bool, loses_only_unacknowled
         _add_loss(impact, plan)
     elif plan.kind == pb.RECOVERY_KIND_REJOIN and plan.loss.state == pb.Loss.STATE_UNKNOWN:
         impact.warnings.append(f"Its data may differ: {as_sentence(plan.loss.proof)}")
+    if plan.closes_writes:
+        give_up(
+            impact, WRITES, "writer", f"{plan.instance} is writable now: it is made read-only, and its sessions end"
+        )
     for replica in plan.lost_replicas:
         give_up(impact, PROTECTION, f"replica {replica}", f"{replica} is left behind, and does not replicate")
-    if plan.lost_protection:
-        give_up(impact, PROTECTION, "semi-sync", plan.lost_protection)
+    give_up_acknowledgers(impact, plan.lost_protection)
     if plan.kind not in FAILOVERS and any(step.kind == pb.STEP_KIND_SUSPEND for step in plan.steps):
         give_up(impact, WRITES, "suspension", f"{plan.successor} is read-only until {plan.instance} can acknowledge")
     return impact
@@ -168,8 +171,7 @@ def describe_change(change: pb.TopologyChange) -> Impact:
             give_up(impact, DATA, last_step.purpose, f"The rows of these transactions stay on {server} alone")
     if change.closes_writes:
         give_up(impact, WRITES, "writes", f"Applications cannot write until you make {server} writable again")
-    if change.lost_protection:
-        give_up(impact, PROTECTION, "semi-sync", change.lost_protection)
+    give_up_acknowledgers(impact, change.lost_protection)
     return impact
 
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Final, NamedTuple
 
+from primacy.consensus.v1.cluster_pb2 import DrainedServer
 from primacy.recovery.v1 import change_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
@@ -151,6 +152,11 @@ def narrate(recovery: pb.Recovery) -> pb.Narrative:
             narrative.max_lost_transactions = min(count, 2**64 - 1)
     narrative.headline = _make_headline(recovery, narrative, (words.news or words.result).format(**names))
     return narrative
+
+
+def name_drain_state(server: DrainedServer) -> str:
+    """Return `drained` only for a server that may be stopped."""
+    return "being added" if server.joining else "drained" if server.clients_left else "being drained"
 
 
 def name_procedure(kind: int) -> str:

@@ -1,13 +1,14 @@
-"""Says what a drain, a roll or the removal of servers would do and give up."""
+"""Says what a drain, a roll, an adoption or the removal of servers would do and give up."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from primacy.advice.v1.impact_pb2 import Impact
 
-from services.shared.narration.impact import DATA, PROTECTION, give_up
+from services.shared.narration.impact import DATA, PROTECTION, WRITES, give_up, give_up_acknowledgers
+from services.shared.narration.loss import count_transactions, describe_transactions
 from services.shared.narration.plans import add_switchover
 from services.shared.topology.key import InstanceKey
 from services.shared.wording import first_few
@@ -26,8 +27,7 @@ def describe_drain(
     impact = Impact(headline=_name_drain(servers))
     if primary in servers:
         add_switchover(impact, str(primary), str(successor or ""))
-    if lost_protection:
-        give_up(impact, PROTECTION, f"semi-sync {cluster_id}", lost_protection)
+    give_up_acknowledgers(impact, lost_protection, cluster_id)
     return impact
 
 
@@ -56,6 +56,37 @@ def describe_forgetting(subject: str, *, is_cluster: bool, unique_holders: Itera
         give_up(impact, DATA, f"holder {server}", text)
     if is_cluster:
         give_up(impact, PROTECTION, "monitoring", f"{subject} is no longer monitored, and gets no failover")
+    return impact
+
+
+def describe_adoption(
+    headline: str,
+    former: InstanceKey,
+    primary: InstanceKey,
+    abandoned: Mapping[InstanceKey, str],
+    writers: Collection[InstanceKey],
+) -> Impact:
+    """Return the impact of declaring the primary of a cluster, which may be the `former` one.
+
+    Args:
+        abandoned: Each member's transactions that `primary` lacks; "" if they are not known.
+        writers: The other servers that still take writes, and are made read-only.
+    """
+    impact = Impact(headline=headline)
+    for server, gtids in sorted(abandoned.items()):
+        if not gtids:
+            text = f"May give up transactions of {server}: it could not be compared with {primary}"
+        else:
+            later = ", and its further writes" if server in writers else ""
+            text = f"Gives up {describe_transactions(gtids)} of {server} that {primary} lacks{later}"
+        count = None if server in writers else count_transactions(gtids)
+        give_up(impact, DATA, f"abandoned {server}", f"{text}. They stay on {server} until it is rebuilt", count)
+    for server in writers:
+        give_up(impact, WRITES, f"writer {server}", f"{server} is made read-only: its clients must write to {primary}")
+    if primary != former:
+        impact.primary_changes.add(instance=str(former), successor=str(primary))
+        if not abandoned:
+            impact.assurance = f"No data loss{' so far' * bool(writers)}: {primary} has every transaction of {former}."
     return impact
 
 

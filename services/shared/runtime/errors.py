@@ -239,7 +239,7 @@ class PlanChanged(DomainError):
         return {"headline": self.impact.headline}
 
     def __str__(self) -> str:
-        return f"the plan has changed, so nothing was done. {self.news} Review the new plan, and confirm that"
+        return f"the plan has changed, so nothing was done. {self.news} Review the new plan before you try again"
 
 
 @dataclass

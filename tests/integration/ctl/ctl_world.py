@@ -26,6 +26,8 @@ from primacy.recovery.v1 import (
     cluster_pb2_grpc,
     health_pb2,
     health_pb2_grpc,
+    planned_work_pb2,
+    planned_work_pb2_grpc,
     policy_pb2,
     recovery_pb2,
     recovery_pb2_grpc,
@@ -61,6 +63,7 @@ class FakeNode:
     answers: dict[str, Any] = field(default_factory=dict)
     asked: list[tuple[str, Any]] = field(default_factory=list)
     down: frozenset[Service] = frozenset()
+    status_count: int = 0
 
     def answer(self, name: str, request: Any) -> Any:
         """Return what is set for an RPC, or raise it."""
@@ -209,6 +212,8 @@ def _recovery(node: FakeNode, server: GrpcServer) -> None:
     recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(Servicer(), server.grpc)  # type: ignore[abstract]
     topology_pb2_grpc.add_TopologyServiceServicer_to_server(_all_methods(node, topology_pb2.DESCRIPTOR), server.grpc)
     cluster_pb2_grpc.add_ClusterServiceServicer_to_server(_all_methods(node, cluster_pb2.DESCRIPTOR), server.grpc)
+    planned_work = _all_methods(node, planned_work_pb2.DESCRIPTOR)
+    planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(planned_work, server.grpc)
 
 
 def _all_methods(node: FakeNode, file: Any) -> Any:
@@ -229,6 +234,7 @@ def _all_methods(node: FakeNode, file: Any) -> Any:
 def _consensus(node: FakeNode, server: GrpcServer) -> None:
     class Group(consensus_pb2_grpc.GroupServiceServicer):
         async def GetStatus(self, request: Any, _: Any) -> consensus_pb2.GetStatusResponse:
+            node.status_count += 1
             return node.answers.get("GetStatus", FOLLOWER)  # type: ignore[no-any-return]
 
     class Registry(registry_pb2_grpc.RegistryServiceServicer):

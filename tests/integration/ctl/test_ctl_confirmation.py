@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from primacy.advice.v1.impact_pb2 import Consequence, Impact
 from primacy.consensus.v1.consensus_pb2 import GetStatusResponse
-from primacy.recovery.v1 import cluster_pb2, policy_pb2, recovery_pb2, topology_pb2
+from primacy.recovery.v1 import cluster_pb2, planned_work_pb2, policy_pb2, recovery_pb2, topology_pb2
 
 from lab.nodes.suite import free_base_port
 from services.shared.runtime.config.nodes import NodeAddress
@@ -23,6 +23,8 @@ COMMANDS = {
     f"cancel {ID} --no-wait": recovery_pb2.CancelRecoveryResponse(impact=LOSS),
     "acknowledge --all --reason test": policy_pb2.AcknowledgeResponse(impact=LOSS),
     "server forget a": cluster_pb2.ForgetMembersResponse(declaration={"impact": LOSS}),
+    "adopt a": cluster_pb2.AdoptPrimaryResponse(declaration={"impact": LOSS}),
+    "resume shop": cluster_pb2.ResumeClusterResponse(declaration={"impact": LOSS}),
     "server replication skip a": topology_pb2.SkipTransactionResponse(change={"impact": LOSS}),
 }
 
@@ -45,15 +47,29 @@ async def test_request_that_gives_up_data_is_sent_only_with_its_confirmed_plan(l
     assert [request.confirmed for request in sent] == [LOSS]
 
 
-async def test_request_that_gives_up_no_data_is_bound_without_a_question() -> None:
-    response = topology_pb2.DetachResponse(change={"impact": PAUSE})
-    _, output, sent = await run("server replication detach a", response, "n")
+@pytest.mark.parametrize(
+    ("line", "response"),
+    [
+        ("server replication detach a", topology_pb2.DetachResponse(change={"impact": PAUSE})),
+        ("server rejoin a", recovery_pb2.StartRejoinResponse(plan={"impact": PAUSE})),
+        ("drain a", planned_work_pb2.DrainResponse(progress={"impact": PAUSE})),
+        ("roll shop true", planned_work_pb2.RollResponse(progress={"impact": PAUSE})),
+    ],
+    ids=["detach", "rejoin", "drain", "roll"],
+)
+async def test_request_that_gives_up_no_data_is_bound_without_a_question(line: str, response) -> None:
+    _, output, sent = await run(line, response, "n")
     assert ("A pause." in output, "Continue?" in output) == (True, False)
     assert [request.confirmed for request in sent] == [PAUSE]
 
 
 async def test_plan_that_a_node_does_not_describe_needs_a_confirmation() -> None:
     assert (await run("server purge-logs a", topology_pb2.PurgeBinaryLogsResponse(), "n"))[::2] == (1, [])
+
+
+async def test_drain_needs_no_confirmation_on_a_node_that_describes_no_plan() -> None:
+    code, _, (request,) = await run("drain a", planned_work_pb2.DrainResponse(), "n")
+    assert (code, request.HasField("confirmed")) == (0, False)
 
 
 async def test_yes_skips_the_plan() -> None:
@@ -67,3 +83,16 @@ async def test_node_that_would_carry_out_a_dry_run_gets_none(answer: str, count:
     async with running(FakeNode(NodeAddress("127.0.0.1", free_base_port(1)), answers)) as node:
         await at_terminal(f"acknowledge --all --reason test --nodes {node.node}", answer)
     assert [request.validate_only for name, request in node.asked if name == "Acknowledge"] == [False] * count
+
+
+async def test_group_version_is_read_once() -> None:
+    answers = {
+        "Acknowledge": policy_pb2.AcknowledgeResponse(impact=LOSS),
+        "GetStatus": GetStatusResponse(group_version=4),
+    }
+    counts = []
+    for option in ("--yes", ""):
+        async with running(FakeNode(NodeAddress("127.0.0.1", free_base_port(1)), answers)) as node:
+            await at_terminal(f"acknowledge --all --reason test {option} --nodes {node.node}", "y")
+        counts.append(node.status_count)
+    assert counts[1] == counts[0] + 1

@@ -18,7 +18,7 @@ from lab.nodes.command_line import primacy
 from lab.nodes.outcome import source_of, writable
 from lab.nodes.suite import Suite
 from services.shared.runtime.config.nodes import Service
-from tests.support.console import address_of, begin, close, finish, open_page, photograph, select
+from tests.support.console import address_of, begin, close, confirm, finish, open_page, photograph, select
 from tests.support.http import fetch
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
@@ -83,8 +83,12 @@ async def test_console_discovers_checks_verifies_and_drains_a_cluster(lab: Lab, 
 
         await select(page, fleet["r2"])
         await begin(page, "Drain", "aside")
-        await finish(page, "DISK_FULL  since `Monday`")
+        await confirm(page, "DISK_FULL  since `Monday`")
+        await expect(page.locator("dialog")).to_contain_text("is being drained")
+        await close(page)
+        await page.reload()  # The leader finishes the drain.
         drained_row = page.get_by_label("Servers").locator("tr", has_text=fleet["r2"].endpoint)
+        await expect(drained_row.get_by_text("drained", exact=True)).to_be_visible()
         await expect(drained_row).to_contain_text(re.compile(r"drainedDISK_FULL  since `Monday` · by .+ until "))
         await expect(page.get_by_role("button", name="Undrain …")).to_be_visible()
         await expect(page.locator("aside").get_by_role("button", name="owntime")).to_have_count(0)

@@ -54,7 +54,7 @@ async def test_adoption_states_the_loss_and_fences_the_primary(lab: Lab, tmp_pat
         await fleet["p"].execute("CREATE DATABASE only_on_p")
 
         planned = await operator.run("adopt {a} --plan")
-        assert f"given up on {fleet['p'].endpoint}" in planned
+        assert "data: Gives up 1 transaction" in planned
         assert "nothing was changed; --accept-loss" in await operator.run("adopt {a}", code=1)
         assert not await is_read_only(fleet["p"])
 

@@ -16,7 +16,14 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
-from services.ctl.arguments import FullPlanOption, YesOption, names_instance, parse_endpoint, parse_optional_span
+from services.ctl.arguments import (
+    FullPlanOption,
+    PlanOption,
+    YesOption,
+    names_instance,
+    parse_endpoint,
+    parse_optional_span,
+)
 from services.ctl.client import DISCOVERY, RECOVERY, REGISTRY
 from services.ctl.commands.registry.durability import (
     await_durability,
@@ -263,7 +270,13 @@ async def _set_durability(
 
 
 @command(app, "delete")
-async def delete(by: Author, session: CommandSession[pb.Policy], scope: ScopeArgument, yes: YesOption = False) -> None:
+async def delete(
+    by: Author,
+    session: CommandSession[pb.Policy | PolicyOrPlan],
+    scope: ScopeArgument,
+    yes: YesOption = False,
+    plan: PlanOption = False,
+) -> None:
     """Delete the policy of a scope, which then inherits from the wider one. Exit code 3 if it has none.
 
     It shows each value before and after. At a terminal, it asks before it gives up protection.
@@ -271,6 +284,11 @@ async def delete(by: Author, session: CommandSession[pb.Policy], scope: ScopeArg
     request = pb.DeletePolicyRequest(**by.fields)
     await set_subject(session.suite, request, scope)
     call = REGISTRY.call(lambda stub: stub.DeletePolicy, request)
+    if plan:
+        planned = await dry_run(session, call)
+        lines = wrapped([*impact_lines(planned.impact), line("plan; nothing was changed")])
+        session.show(lambda: lines, {"policy": planned.policy, "impact": planned.impact})
+        return
     is_bound = not yes and can_ask(session.output)
     if is_bound:
         impact = (await dry_run(session, call)).impact

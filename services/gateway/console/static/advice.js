@@ -31,7 +31,8 @@ const LABELS = {
   Discover: onServer('Discover'),
   ForgetMembers: onServer('Forget'),
   DeleteServerKey: onServer('Delete the pinned key of'),
-  ResumeCluster: ({ cluster, accept_loss: acceptsLoss }) => !acceptsLoss && `Resume ${cluster}`, // It has no plan that would state the loss.
+  ResumeCluster: ({ cluster }) => `Resume ${aliasOf(cluster)}`,
+  AdoptPrimary: onServer('Adopt'),
   EndDowntime: ({ instance, cluster }) => `End the downtime of ${instance ?? aliasOf(cluster)}`,
   SetPolicy: policyEffect,
   Undrain: onServer('Undrain'),

@@ -362,7 +362,7 @@ const past = (recoveries) =>
 
 function panel(id, name, servers) {
   const age = Math.floor(Date.now() / 5_000);
-  const { value } = answerTo(`server ${name}`, age, () => call('DiscoveryService/GetInstance', { instance: name }));
+  const { value } = answerTo(`server ${name}`, `${age} ${version(servers)}`, () => call('DiscoveryService/GetInstance', { instance: name }));
   const events = answerTo(`history ${name}`, version(servers), () => call('DiscoveryService/ListHistory', { instance: name, page_size: 10 })).value?.events;
   return h(
     'aside',

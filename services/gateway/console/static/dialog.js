@@ -13,7 +13,6 @@ const EFFECTS = {
   BeginDowntime: 'It stays monitored, but is not recovered automatically meanwhile.',
   DeleteServerKey: 'The server at this address then gets the password of recovery. Continue only if you know why its key has changed.',
   Discover: 'primacy will log in to this server with its MySQL accounts. Continue only if the server is yours.',
-  ResumeCluster: 'Its only writable member is recorded as the primary, and automatic recovery is on again.',
   StartFailover: 'It ignores downtimes and the failover cooldown. If the primary is healthy, use a switchover.',
   Undrain: 'Returns the server to service when it has caught up.',
   Verify: 'Compares rows and definitions with the primary. It only reads, and takes no locks.',
@@ -26,7 +25,7 @@ const INPUTS = {
 };
 
 /** The reasons of errors after which the operator must see another plan. */
-const OUTDATED = ['PLAN_CHANGED', 'EPOCH_CHANGED'];
+const OUTDATED = ['PLAN_CHANGED', 'EPOCH_CHANGED', 'LOSS_NOT_ACCEPTED'];
 const WATCH_AGAIN_MS = 100;
 
 /** What the dialog shows; null = it is closed. Its `phase` is planning, refused, asking, sending, running or ended. */
@@ -51,8 +50,9 @@ export function openDialog({ request, ...action }) {
   const method = fullName(request.method);
   const fields = fleet.methods[method]?.fields ?? [];
   // A method that changes nothing, such as `Plan`, has no entry.
-  const isReadOnly = !fleet.methods[method];
-  current = { ...action, method, body: JSON.parse(request.body ?? '{}'), givesUp: request.givesUp, fields, isReadOnly, id: uuid(), typed: {}, phase: 'asking' };
+  const body = JSON.parse(request.body ?? '{}');
+  const isReadOnly = !fleet.methods[method] || body.validate_only;
+  current = { ...action, method, body, givesUp: request.givesUp, fields, isReadOnly, id: uuid(), typed: {}, phase: 'asking' };
   history.pushState({ hasDialog: true }, '');
   element().showModal();
   loadPlan(current);
@@ -144,10 +144,11 @@ async function run(dialog, request) {
   if (method.includes('.TopologyService/')) watch(dialog, dialog.id);
   let response = await call(method, request);
   const effects = [];
+  const onClose = nameOf(dialog) === 'Drain' ? 'If you close this dialog, the drain continues, but starts no further switchover.' : 'Keep this dialog open. If you close it, start the action again to continue.';
   // Each call of planned work does what is possible within some seconds.
   while (response.progress && !response.progress.done && current === dialog) {
     effects.push(...(response.progress.effects ?? []));
-    const waiting = [`Waiting: ${response.progress.waitsFor ?? 'the next step'}`, 'Keep this dialog open. If you close it, start the action again to continue.'];
+    const waiting = [`Waiting: ${response.progress.waitsFor ?? 'the next step'}`, onClose];
     change(dialog, { phase: 'running', notes: [...effects, ...waiting] });
     response = await call(method, request);
   }
@@ -244,7 +245,10 @@ function problemView({ phase, problem, isOutdated }) {
   return h('p', { class: 'notice critical', role: 'alert' }, h('b', null, lead), prose(problem));
 }
 
-const notesView = (notes = []) => notes.map((note) => h('p', { class: 'quiet' }, prose(note)));
+const WARNING = 'warning: ';
+
+const notesView = (notes = []) =>
+  notes.map((note) => (note.startsWith(WARNING) ? h('p', { class: 'risk' }, mark('warning'), ' ', prose(note.slice(WARNING.length))) : h('p', { class: 'risk quiet' }, prose(note))));
 
 function planView(dialog) {
   const { phase, plan, givesUp } = dialog;

@@ -107,7 +107,7 @@ export const endpointOf = (name) => (get('server', name) ? name : name.toLowerCa
 export function absencesOf(name) {
   const server = get('server', name);
   const drain = get('health', server?.cluster)?.drained?.[name];
-  return [drain && { kind: 'drained', ...drain }, server?.downtime && { kind: 'downtime', ...server.downtime }].filter(Boolean);
+  return [drain, server?.downtime && { kind: 'downtime', ...server.downtime }].filter(Boolean);
 }
 
 const hostOf = (endpoint) => endpoint.replace(/:\d+$/, '');
@@ -140,7 +140,7 @@ export function serverState(name) {
   if (server.down) return findings.some((each) => each.severity === 'critical' && !each.quiet) ? 'critical' : 'warning';
   const state = worst(findings);
   if (state !== 'good') return state;
-  if (server.sources?.some((source) => source.stopped)) return 'warning';
+  if (server.sources?.some((source) => source.stopped) || get('health', server.cluster)?.roles?.[name] === 'diverged') return 'warning';
   return server.old || conditionOf(get('health', server.cluster), 'monitored').status === 'unknown' ? 'unknown' : 'good';
 }
 

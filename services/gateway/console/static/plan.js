@@ -33,6 +33,11 @@ const STEP_WORDS = {
   hook: 'Call a hook',
   store: 'Update a key-value store',
   route: 'Wait for the routers',
+  attach: 'Replicate from the primary',
+  inventory: 'List the tables of the donor',
+  prepare: 'Check the requirements of the copy',
+  export: 'Save errant transactions to files',
+  copy: 'Replace all data with the copy',
   change: 'Change',
 };
 
@@ -43,6 +48,15 @@ const isFenceOfDead = (step, record) =>
   (!record.error || record.outageOpen) &&
   step.instance === record.instance &&
   (record.kind?.includes('_DEAD_') || record.steps?.some(({ kind }) => kind === 'STEP_KIND_LOCK_OUT'));
+
+const MAX_UNFOLDED = 400;
+
+/** Long statements, such as those of a fence on MariaDB, would push the other steps out of sight. */
+function statementsView(statements) {
+  const text = statements.join(';\n');
+  const code = h('code', null, text);
+  return text.length > MAX_UNFOLDED ? h('details', null, h('summary', null, plural(statements.length, 'statement')), code) : code;
+}
 
 /** Return steps with their statements: planned ones, or those of a recovery with their results. */
 export const stepList = (steps, record = {}) =>
@@ -65,7 +79,7 @@ export const stepList = (steps, record = {}) =>
           step.instance && h('span', { class: 'at' }, shorten(step.instance)),
           step.subject && h('span', { class: 'at' }, step.subject),
           step.elapsed && h('span', { class: 'elapsed' }, span(duration(step.elapsed))),
-          step.statements?.length ? h('code', null, step.statements.join(';\n')) : null,
+          step.statements?.length ? statementsView(step.statements) : null,
           result && h('p', { class: step.error && !isExpected ? 'error' : 'quiet' }, isExpected && 'Not possible, as expected of a dead server: ', shorten(result)),
           step.remainingStatements?.length && !isExpected ? [h('p', { class: 'error' }, 'Still to be executed there:'), h('code', null, step.remainingStatements.join(';\n'))] : null,
         ),

@@ -81,7 +81,7 @@ function freeDisk(report) {
 }
 
 function readiness(verdict, absences) {
-  if (absences.length) return absences.map((absence) => [weak(absence.kind === 'drained' ? 'drained' : 'in downtime'), h('p', { class: 'typed' }, absenceText(absence))]);
+  if (absences.length) return absences.map((absence) => [weak(absence.kind === 'downtime' ? 'in downtime' : absence.kind), h('p', { class: 'typed' }, absenceText(absence))]);
   if (!verdict) return NONE;
   const grade = verdict.grade === 'ready' ? verdict.grade : weak(verdict.grade);
   return verdict.reasons ? unfolding(grade, verdict.reasons) : grade;

@@ -59,12 +59,12 @@ const TAIL = 9;
 /** Return a name without the common domain, and shortened in the middle if there is still no room: names may differ at either end. */
 export function longName(name) {
   const short = shorten(name);
-  return name && h('span', { class: 'long', title: name, 'aria-label': short }, h('span', null, short.slice(0, -TAIL)), short.slice(-TAIL));
+  return name && h('span', { class: 'long', title: name, 'aria-label': short }, short.length > TAIL + 2 ? [h('span', null, short.slice(0, -TAIL)), short.slice(-TAIL)] : short);
 }
 
 /** Return a drain or a downtime with its reason, owner and end. */
 export function absenceText({ kind, by, reason, until }) {
-  const end = until && `${kind === 'drained' ? 'planned until' : 'until'} ${dayText(until)}, ${timeText(until).slice(0, 5)}`;
+  const end = until && `${kind === 'downtime' ? 'until' : 'planned until'} ${dayText(until)}, ${timeText(until).slice(0, 5)}`;
   return [reason, by && `by ${by}`, end].filter(Boolean).join(' · ');
 }
 

@@ -10,6 +10,8 @@ from datetime import timedelta
 from functools import partial
 from typing import Final, TypeVar
 
+from primacy.advice.v1.impact_pb2 import Impact
+
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.new_recoveries import adoption
 from services.recovery.controller.recoveries import is_short_change
@@ -55,6 +57,7 @@ class Outcome:
     standby: str = ""
     to_rebuild: InstanceKey | None = None
     settings_remain: bool = False
+    impact: Impact | None = None
 
 
 class Records:

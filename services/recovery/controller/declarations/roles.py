@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from primacy.advice.v1.impact_pb2 import Impact
+
 from services.recovery.controller.declarations.records import Outcome, Records
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
@@ -13,6 +15,9 @@ from services.recovery.core.model.servers.record import ClusterRecord, RecordUpd
 from services.recovery.core.rules.decision import declarations
 from services.recovery.core.rules.decision.declarations import Declaration
 from services.shared.group.record import Pause
+from services.shared.narration.impact import is_confirmed, require_confirmed
+from services.shared.narration.plans import describe_goal_reached
+from services.shared.narration.work import describe_adoption
 from services.shared.registry.items import moment
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import EpochChanged
@@ -42,14 +47,27 @@ class Roles:
 
         return await self._records.repeating(attempt)
 
-    async def resume(self, cluster: str, owner: str, *, accept_loss: bool, dry_run: bool, reason: str = "") -> Outcome:
+    async def resume(
+        self,
+        cluster: str,
+        owner: str,
+        *,
+        accept_loss: bool,
+        dry_run: bool,
+        reason: str = "",
+        confirmed: Impact | None = None,
+    ) -> Outcome:
         async def attempt() -> Outcome:
             record = self._records.idle(self._records.record_of(cluster))
             if not record.is_paused(utc_now()):
-                return Outcome(record.cluster_id, Declaration(("the cluster is not paused",)), record)
+                return _describe_no_change(record, Declaration(("the cluster is not paused",)))
             declaration = declarations.declare_resume(record, await self._records.read_servers(record))
-            _require_acceptance(record, declaration, accepted=accept_loss or dry_run)
-            return await self._records.apply(record, declaration, owner, reason, dry_run=dry_run)
+            primary, headline = _get_primary(record, declaration), f"End the pause of {self._state.alias_of(record)}"
+            impact = describe_adoption(headline, record.endpoint, primary, declaration.abandoned, ())
+            if not dry_run:
+                _require_acceptance(record, declaration, impact, confirmed, accept_loss=accept_loss)
+            outcome = await self._records.apply(record, declaration, owner, reason, dry_run=dry_run)
+            return replace(outcome, impact=impact)
 
         return await self._records.confirmed(cluster, attempt)
 
@@ -62,6 +80,7 @@ class Roles:
         accept_loss: bool,
         dry_run: bool,
         reason: str = "",
+        confirmed: Impact | None = None,
     ) -> Outcome:
         """Accept a manually promoted server: make the other writers read-only, then record it as the primary.
 
@@ -71,9 +90,10 @@ class Roles:
             owner: The operator who requests it.
             epoch: The cluster's epoch (its count of primary changes) that the caller expects; None = any.
             accept_loss: Proceed even if transactions would be lost.
+            confirmed: The plan to which the request is bound. It accepts the loss that it states, and no other.
 
         Raises:
-            LossNotAccepted, EpochChanged, ObserveOnly, ChangeRefused: The server was not recorded as the primary.
+            LossNotAccepted, PlanChanged, EpochChanged, ObserveOnly, ChangeRefused: The record was not changed.
         """
         stopped: list[InstanceKey] = []
 
@@ -84,16 +104,23 @@ class Roles:
                 raise EpochChanged(record.epoch, epoch)
             servers = await self._records.read_servers(record)
             declaration = declarations.declare_adoption(record, servers, _find(servers, server.key))
+            if not (declaration.update.notes or stopped):
+                return _describe_no_change(record, declaration)
             effects = (*(f"{key} is made read-only" for key in stopped), *declaration.effects)
             declaration = replace(declaration, effects=tuple(dict.fromkeys(effects)))
             if declaration.primary is not None:
                 self._require_fence(record, servers)
-            _require_acceptance(record, declaration, accepted=accept_loss or dry_run, stopped=stopped)
             deposed = {note.server_uuid for note in declaration.update.notes if note.role is Role.DEPOSED}
             writers = (other.key for other in servers if other.writable and other.server_uuid in deposed)
             rivals = [key for key in writers if key not in stopped]
+            headline = f"Adopt {server.key} as the primary of {self._state.alias_of(record)}"
+            primary = _get_primary(record, declaration)
+            impact = describe_adoption(headline, record.endpoint, primary, declaration.abandoned, rivals)
+            if not dry_run:
+                _require_acceptance(record, declaration, impact, confirmed, accept_loss=accept_loss, stopped=stopped)
             if dry_run or not rivals:
-                return await self._records.apply(record, declaration, owner, reason, dry_run=dry_run)
+                outcome = await self._records.apply(record, declaration, owner, reason, dry_run=dry_run)
+                return replace(outcome, impact=impact)
             for rival in rivals:
                 request = ChangeRequest(ChangeKind.SET_READ_ONLY, rival, keep_open=True, owner=owner)
                 if error := await self._records.app.requests.ensure(request):
@@ -117,6 +144,8 @@ class Roles:
         async def attempt() -> Outcome:
             server = self._records.instance_at(endpoint)
             record = self._records.idle(self._records.record_of(server.cluster_id))
+            if server.server_uuid == record.server_uuid and self._state.alias_of(record) == alias:
+                return _describe_no_change(record, Declaration((f"{server.key} is already the primary of {alias}",)))
             servers = await self._records.read_servers(record)
             declaration = declarations.declare_split(record, servers, _find(servers, server.key), alias)
             self._records.require_free(alias, cluster_id, subcluster=_subcluster_that_leaves(record, declaration))
@@ -168,10 +197,27 @@ def _find(servers: Sequence[Instance], key: InstanceKey) -> Instance:
     return next(server for server in servers if server.key == key)
 
 
+def _get_primary(record: ClusterRecord, declaration: Declaration) -> InstanceKey:
+    return record.endpoint if declaration.primary is None else declaration.primary.key
+
+
+def _describe_no_change(record: ClusterRecord, declaration: Declaration) -> Outcome:
+    return Outcome(record.cluster_id, declaration, record, impact=describe_goal_reached(declaration.effects[0]))
+
+
 def _require_acceptance(
-    record: ClusterRecord, declaration: Declaration, *, accepted: bool, stopped: Sequence[InstanceKey] = ()
+    record: ClusterRecord,
+    declaration: Declaration,
+    impact: Impact,
+    confirmed: Impact | None,
+    *,
+    accept_loss: bool,
+    stopped: Sequence[InstanceKey] = (),
 ) -> None:
-    if declaration.abandoned and not accepted:
-        primary = record.endpoint if declaration.primary is None else declaration.primary.key
+    """Raise `PlanChanged` or `LossNotAccepted` if a request would give up more than its caller has accepted."""
+    if not stopped:  # `PlanChanged` says that nothing was done.
+        require_confirmed(impact, confirmed)
+    if declaration.abandoned and not (accept_loss if confirmed is None else is_confirmed(impact, confirmed)):
+        primary = _get_primary(record, declaration)
         abandoned = {str(key): gtid_set for key, gtid_set in declaration.abandoned.items()}
         raise LossNotAccepted(str(primary), abandoned, ", ".join(map(str, stopped)))

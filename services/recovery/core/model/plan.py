@@ -230,6 +230,7 @@ class Plan:
     interim: InstanceKey | None = None
     warning: str = ""
     lost_protection: str = ""
+    closes_writes: bool = False
 
     @property
     def first_to_apply(self) -> InstanceKey | None:

@@ -18,7 +18,7 @@ class DrainedServer:
         recovery_id: The switchover, the copy or the closing of sessions that belongs to this drain, or "".
         replicas: The server's replicas, which have another source until it returns.
         joining: True for a blank server that is being added.
-        clients_left: True once the sessions of applications were closed. Later sessions are left alone.
+        clients_left: True once the drain is complete, with the sessions of applications closed. Later ones stay.
     """
 
     endpoint: InstanceKey

@@ -92,7 +92,7 @@ def plan_relocate_replicas(context: ChangeContext) -> ChangePlan:
     source = context.request.instance
     replicas = [replica for replica in context.list_replicas(source) if replica.key != target]
     if not replicas:
-        raise Refused(ChangeRefusal.NO_REPLICAS, f"{source} has no replicas that could be moved below {target}")
+        raise _refuse_empty_move(context, target, f"{source} has no replicas that could be moved below {target}")
     return _plan_bulk_move(context, replicas, target, source)
 
 
@@ -101,8 +101,14 @@ def plan_take_siblings(context: ChangeContext) -> ChangePlan:
     source = context.get_channel(replica).source
     siblings = [other for other in context.list_replicas(source) if other.key != replica.key]
     if not siblings:
-        raise Refused(ChangeRefusal.NO_REPLICAS, f"{replica.key} has no siblings below {source}")
+        raise _refuse_empty_move(context, replica.key, f"{replica.key} has no siblings below {source}")
     return _plan_bulk_move(context, siblings, replica.key, source)
+
+
+def _refuse_empty_move(context: ChangeContext, target: InstanceKey, reason: str) -> Refused:
+    """The goal is reached if the target has such replicas, as after the same request. Otherwise a name may be wrong."""
+    is_reached = any(replica.key != context.request.instance for replica in context.list_replicas(target))
+    return Refused(ChangeRefusal.NOTHING_TO_DO if is_reached else ChangeRefusal.NO_REPLICAS, reason)
 
 
 def plan_take_source(context: ChangeContext) -> ChangePlan:

@@ -119,6 +119,8 @@ def _would_be_started(context: ChangeContext, replica: Instance, channel: Replic
 
 def plan_reset(context: ChangeContext) -> ChangePlan:
     replica = context.instance
+    if not (replica.channels or replica.upstreams):
+        raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} has no replication channel")
     channel = context.get_channel(replica)
     return context.plan(
         (

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from primacy.advice.v1.impact_pb2 import Impact
@@ -25,7 +25,7 @@ from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.cluster.situation import Situation, describe_unreachable, instance_of
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.operations import dialect_of
-from services.recovery.core.model.planned_work import DrainedServer
+from services.recovery.core.model.planned_work import DrainedServer, PlannedWork
 from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.candidates.outcome import why_no_acknowledger
@@ -69,6 +69,8 @@ from services.shared.topology.role import Role
 DEFAULT_DOWNTIME: Final = timedelta(hours=12)
 _MIN_EXTENSION: Final = timedelta(minutes=10)
 """A downtime is extended only by at least this much, so that a repeated request does not write the record each time."""
+_MAX_UNATTENDED: Final = timedelta(minutes=15)
+"""After this time, an operator may be working on the server, and would not expect its sessions to be closed."""
 _READER_DRAIN_TIME: Final = timedelta(seconds=2)
 """Gateways read a cluster once a second, and routers follow them at once."""
 _SESSION_DRAIN_TIMEOUT: Final = timedelta(seconds=20)
@@ -139,6 +141,32 @@ def drain_servers(context: JobContext, endpoints: Sequence[InstanceKey], options
     if wait := next(_wait_until_unused(context, drains), None):
         return wait
     return next((move for entry in drains if (move := _close_sessions(context, entry))), None)
+
+
+def list_unfinished_drains(planned_work: PlannedWork, now: datetime) -> list[DrainedServer]:
+    """Return the drains that the leader should finish if their caller has left."""
+    unfinished = (entry for entry in planned_work.drained if not (entry.clients_left or entry.joining))
+    return [entry for entry in unfinished if now < entry.begin_time + _MAX_UNATTENDED]
+
+
+def finish_drains(context: JobContext) -> Move | None:
+    """Return the next move of the drains whose caller has left.
+
+    Only a caller starts a switchover, so a primary whose switchover has failed returns to service. Any other refusal
+    is kept for the caller, who may repeat the request.
+    """
+    waiting = None
+    for entry in list_unfinished_drains(context.work, context.now):
+        if context.server(entry.endpoint).key == context.primary.key:
+            if (switchover := context.ended(entry.recovery_id)) is not None and not switchover.state.succeeded:
+                return Store(context.work.without_drained(entry.endpoint))
+            continue
+        move = drain_servers(context, [entry.endpoint], DrainOptions(entry.owner, entry.reason, timedelta()))
+        if isinstance(move, Waiting):
+            waiting = move
+        elif move is not None and not (isinstance(move, Store) and move.refusal):
+            return move
+    return waiting
 
 
 def plan_drain(context: JobContext, keys: Collection[InstanceKey], successor: InstanceKey | None) -> list[str]:
@@ -364,9 +392,11 @@ def _is_wait_disabled_on_purpose(context: JobContext) -> bool:
 def _close_sessions(context: JobContext, entry: DrainedServer) -> Move | None:
     """Return the next move until the sessions of a drained server were closed once. A router cannot move a session."""
     server, attempt = context.server(entry.endpoint), context.ended(entry.recovery_id)
-    if entry.clients_left or entry.joining or not server.responds:
+    if entry.clients_left or entry.joining:
         return None
     finished_work = context.work.with_drained(replace(entry, clients_left=True))
+    if not server.responds:
+        return Store(finished_work)
     if context.cluster.policy_of(server.key).mode is not Mode.ACT:
         return Store(finished_work, (f"warning: sessions on {server.key} stay open, because its mode is not `act`",))
     if attempt is None:
@@ -374,7 +404,7 @@ def _close_sessions(context: JobContext, entry: DrainedServer) -> Move | None:
             return CloseSessions(entry, _SESSION_DRAIN_TIMEOUT)
         return Store(context.work.with_drained(replace(entry, recovery_id=context.new_id)))
     if attempt.change is None:  # Its switchover has closed them.
-        return None
+        return Store(finished_work)
     if attempt.state.succeeded:  # Report only the last outcome.
         return Store(
             finished_work, tuple(f"{server.key}: {step.outcome}" for step in attempt.steps if step.outcome)[-1:]

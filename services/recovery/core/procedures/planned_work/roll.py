@@ -29,9 +29,11 @@ from services.recovery.core.procedures.planned_work.drains import (
 )
 from services.recovery.core.procedures.planned_work.moves import JobContext, Move, Store, Waiting
 from services.recovery.core.procedures.safety.acknowledgers import describe_lost_acknowledgers
+from services.recovery.core.procedures.safety.durability import get_enforced_durability
 from services.recovery.core.procedures.safety.startup_options import get_writable_option_file, is_ended_by_restart
 from services.shared.narration import work
 from services.shared.registry.items import moment
+from services.shared.registry.policy import Durability
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -181,12 +183,25 @@ def describe_roll(context: JobContext, roll: Roll | None, options: RollOptions) 
     """Return the impact of the drains that a roll has left."""
     cluster, primary, successor = context.cluster, context.primary.key, options.drain.successor
     successor = successor and context.server(successor).key
-    drains = (
-        work.describe_drain([key], cluster.cluster_id, primary, successor, describe_lost_acknowledgers(cluster, [key]))
-        for key in (roll.remaining if roll is not None else ())
-        if key != primary or not options.pause_before_primary
-    )
+    returning = _list_returning_acknowledgers(context, roll)
+    # At the primary's turn, its successor stops acknowledging. That may be any replica.
+    acknowledgers = (replica.key for replica in context.situation.direct_replicas if replica.is_acknowledging)
+    promoted = successor or next(acknowledgers, None) or next(iter(returning), primary)
+    drains = []
+    for key in roll.remaining if roll is not None else ():
+        if key != primary or not options.pause_before_primary:
+            lost_protection = describe_lost_acknowledgers(cluster, [promoted if key == primary else key], returning)
+            drains.append(work.describe_drain([key], cluster.cluster_id, primary, successor, lost_protection))
     return work.describe_roll(context.record.alias, drains)
+
+
+def _list_returning_acknowledgers(context: JobContext, roll: Roll | None) -> list[InstanceKey]:
+    """Return the replica that an interrupted roll has drained, if commits wait for replicas when that is back."""
+    if roll is None or roll.current is None or roll.current not in context.cluster.drained - {context.primary.key}:
+        return []
+    durability = get_enforced_durability(context.situation)
+    waits = context.primary.semi_sync.source_enabled or context.cluster.remembered.wait_count
+    return [roll.current] if (waits if durability is None else durability is not Durability.ASYNC) else []
 
 
 def _has_option_files(context: JobContext) -> bool:

@@ -8,14 +8,19 @@ from services.recovery.core.model.cluster.cluster import Cluster
 from services.shared.topology.key import InstanceKey
 
 
-def describe_lost_acknowledgers(cluster: Cluster, leaving: Collection[InstanceKey]) -> str:
-    """Return what the primary lacks once `leaving` no longer acknowledge, or "" if it keeps a spare or loses none."""
+def describe_lost_acknowledgers(
+    cluster: Cluster, leaving: Collection[InstanceKey], returning: Collection[InstanceKey] = ()
+) -> str:
+    """Return what the primary lacks once `leaving` no longer acknowledge, or "" if it keeps a spare or loses none.
+
+    Args:
+        returning: Drained replicas for which the primary will wait again by that time.
+    """
     primary = None if cluster.record is None else cluster.snapshot.at(cluster.record.endpoint)
-    if primary is None or primary.key in leaving or not primary.semi_sync.source_enabled:
+    if primary is None or primary.key in leaving or not (primary.semi_sync.source_enabled or returning):
         return ""
-    acknowledgers = [
-        replica.key for replica in cluster.snapshot.direct_replicas(primary.key) if replica.is_acknowledging
-    ]
+    replicas = cluster.snapshot.direct_replicas(primary.key)
+    acknowledgers = {*(replica.key for replica in replicas if replica.is_acknowledging), *returning}
     staying_count, needed_count = sum(key not in leaving for key in acknowledgers), primary.semi_sync.wait_count
     if staying_count == len(acknowledgers) or staying_count > needed_count:
         return ""

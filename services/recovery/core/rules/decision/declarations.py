@@ -352,6 +352,8 @@ def declare_upstream_removed(
     Refuse if the primary has not applied all that it received on the channel, unless `accept_loss` is set. `primary` is
     a new probe result; None skips that check.
     """
+    if not record.upstreams and primary is not None and primary.responds and not primary.upstreams:
+        return Declaration((f"{record.endpoint} has no channel from outside the cluster",))
     upstream = _find_upstream(record, name)
     channel = channel_of(primary, upstream) if primary is not None else None
     if (
