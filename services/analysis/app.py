@@ -25,6 +25,7 @@ from services.analysis.core.kinds import Notice, Severity
 from services.analysis.core.model import AnalysisLimits, FindingChanges, PeerMessage, Reported, VoteChanges
 from services.analysis.ports import Health, TopologySource
 from services.shared.group.follower import ConsensusFollower
+from services.shared.mysql.inspection import CLUSTERS_AT_ONCE
 from services.shared.registry.items import Registry
 from services.shared.runtime.clock import monotonic_s, until_tick_s
 from services.shared.runtime.errors import (
@@ -52,6 +53,8 @@ READ_AGAIN_PERIOD_S: Final = 0.5
 READS_AT_ONCE: Final = 32
 """Limit of pending probe requests, so that an outage of the whole fleet does not overload discovery."""
 REVIEW_PERIOD_S: Final = 1.0
+_READ_AFTER_RECOVERY_S: Final = 0.3
+"""By then discovery has sent what a recovery has changed, and the notices about that need not wait for their period."""
 _PREFLIGHT_PAGE_S: Final = 10.0
 _MAX_REVIEWED: Final = 200
 """About as many instances are reviewed each second, so that the start of a large fleet leaves CPU for its probes."""
@@ -143,6 +146,12 @@ class AnalysisApp:
     def _take_recoveries(self, message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
         self._analyst.take_recoveries(journal_changes_in(message))
         self._note_available("journal")
+        if message.changed and not first:
+            asyncio.get_running_loop().call_later(_READ_AFTER_RECOVERY_S, self._review_slice)
+
+    def _review_slice(self) -> None:
+        if self._analyst.clusters_due and not self._source.is_partial:
+            self._publish(self._analyst.review(self._clock(), REVIEW_SLICE))
 
     async def _find_peers(self, tasks: asyncio.TaskGroup, peers: PeerClients) -> None:
         """Follow the votes of the group's other members; return once the membership is known."""
@@ -411,30 +420,43 @@ class AnalysisApp:
         return report(*inspection_from_proto(inspection, self._analyst.context_of(cluster_id, self._clock())))
 
     async def preflight_fleet(self, page_size: int, page_token: str) -> PreflightResponse:
-        """Return one page of the preflights of all clusters. Discovery reads one cluster at a time."""
+        """Return one page of the preflights of all clusters. It ends early if reading them takes long."""
         await self._synced.wait()
         self._require_synced()
         places = [(cluster.alias, cluster.cluster_id) for cluster in self._analyst.clusters]
         page, following = page_of(places, tuple, page_size, page_token)
-        fleet, deadline_s = PreflightResponse(next_page_token=following), monotonic_s() + _PREFLIGHT_PAGE_S
-        for place in page:
-            alias, cluster_id = place
-            try:
-                part = await self.preflight(cluster_id)
-            except DomainError as error:
-                part = PreflightResponse()
-                part.undecided.add(severity=ADVICE_SEVERITY_CRITICAL, check="readable", reason=str(error))
-            for entries in (part.advice, part.undecided):
-                for entry in entries:
-                    entry.cluster = alias
-            del part.restarts[:]
-            part.fixes.clear()
-            part.option_file.clear()
-            fleet.MergeFrom(part)
-            if monotonic_s() > deadline_s and place != page[-1]:
-                fleet.next_page_token = format_token(place)
-                break
+        parts, deadline_s = dict[int, PreflightResponse](), monotonic_s() + _PREFLIGHT_PAGE_S
+        unread = enumerate(page)
+
+        async def check_next_ones() -> None:
+            for number, place in unread:
+                parts[number] = await self._preflight_in_fleet(*place)
+                if monotonic_s() > deadline_s:
+                    return
+
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(CLUSTERS_AT_ONCE):
+                tasks.create_task(check_next_ones())
+        is_whole = len(parts) == len(page)
+        fleet = PreflightResponse(next_page_token=following if is_whole else format_token(page[len(parts) - 1]))
+        for number in sorted(parts):
+            fleet.MergeFrom(parts[number])
         return fleet
+
+    async def _preflight_in_fleet(self, alias: str, cluster_id: str) -> PreflightResponse:
+        """Return the preflight of a cluster with its name in each entry, and without its fixes."""
+        try:
+            part = await self.preflight(cluster_id)
+        except DomainError as error:
+            part = PreflightResponse()
+            part.undecided.add(severity=ADVICE_SEVERITY_CRITICAL, check="readable", reason=str(error))
+        for entries in (part.advice, part.undecided):
+            for entry in entries:
+                entry.cluster = alias
+        del part.restarts[:]
+        part.fixes.clear()
+        part.option_file.clear()
+        return part
 
     def _explain_instance(self, key: InstanceKey) -> Explanation:
         explanation = self._analyst.explain(key, self._clock())

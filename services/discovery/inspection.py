@@ -1,8 +1,9 @@
-"""Reads the variables and accounts of all servers of a cluster, one cluster at a time."""
+"""Reads the variables and accounts of all servers of a cluster, for a few clusters at a time."""
 
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
@@ -18,6 +19,7 @@ from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.inspection import (
     ACCOUNT,
     AUTH_PLUGINS,
+    CLUSTERS_AT_ONCE,
     EXEMPT,
     GRANTS,
     KEYLESS_TABLES,
@@ -62,7 +64,9 @@ class Inspector:
         self._queries = queries
         self._recovery_user = recovery_user
         self._replication_user = replication_user
-        self._turn = asyncio.Lock()
+        self._places = asyncio.Semaphore(CLUSTERS_AT_ONCE)
+        self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)
+        """By cluster ID. Two readings of a server would share its connection, and the first to end closes it."""
         self._waiting: dict[str, asyncio.Task[pb.InspectResponse]] = {}
 
     async def inspect(self, cluster: str) -> pb.InspectResponse:
@@ -80,7 +84,7 @@ class Inspector:
         return await asyncio.shield(self._waiting[cluster_id])
 
     async def _inspect(self, cluster: str) -> pb.InspectResponse:
-        async with self._turn:
+        async with self._turns[cluster], self._places:
             del self._waiting[cluster]
             keys = [instance.key for instance in self._app.instances(cluster)]
             await asyncio.gather(*map(self._probe, keys))

@@ -72,8 +72,8 @@ async def preflight(
     prevents a failover, and a `risk` can lose data or delay one. Exit code 5 if something would break a failover, or
     could not be checked.
 
-    Without CLUSTER, it checks all clusters in turn, and shows each finding once, with the clusters that have it. --full
-    then adds the servers and the fixes.
+    Without CLUSTER, it checks all clusters, and shows each finding once, with the clusters that have it. --full then
+    adds the servers and the fixes.
 
     --apply shows its changes and their price, asks, makes them, and lists what is left. It restarts no server. MariaDB
     cannot persist settings, so its agent writes them to an option file if it allows that. Otherwise they are printed.

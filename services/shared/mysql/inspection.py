@@ -10,6 +10,9 @@ from services.shared.mysql.dialect import SYSTEM_DATABASES, Dialect, literal
 from services.shared.mysql.read_only import exempting_privilege, select_origins
 from services.shared.mysql.settable import SETTABLE
 
+CLUSTERS_AT_ONCE: Final = 8
+"""How many clusters preflights read at the same time."""
+
 ACCOUNT: Final = "account"
 GRANTS: Final = "grants"
 VARIABLES: Final = "variables"

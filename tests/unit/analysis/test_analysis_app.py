@@ -30,6 +30,7 @@ from services.shared.topology.instance import Downtime
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
 from tests.unit.analysis.builders import PRIMARY, START, State, a_primary, a_replica, a_topology, at
+from tests.unit.discovery.watched_fleet import run_virtually
 
 K = FindingKind
 HEALTHY = a_topology(a_primary(), a_replica(1))
@@ -321,3 +322,40 @@ async def test_what_a_standing_finding_rests_on_is_read_again(desk: Desk) -> Non
     desk.now = at(11)
     await eventually(lambda: len(desk.source.read_keys) == 4, within=10)
     await desk.hears(HEALTHY)
+
+
+class SlowSource(FakeSource):
+    """Takes 4 s for each inspection, and 9 s for the first one."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.running, self.counts = 0, []
+
+    async def inspect(self, cluster_id: str) -> discovery_pb2.InspectResponse:
+        self.running += 1
+        self.counts.append(self.running)
+        await asyncio.sleep(4 if self.counts[1:] else 9)
+        self.running -= 1
+        return await super().inspect(cluster_id)
+
+
+class LoopTime(RealSystem):
+    @staticmethod
+    def monotonic_s() -> float:
+        return asyncio.get_running_loop().time()
+
+
+def test_preflight_of_the_fleet_reads_eight_clusters_at_once_and_lists_each_once() -> None:
+    async def scenario() -> None:
+        SYSTEM.set(LoopTime())
+        source, names = SlowSource(), [f"shard-{number:02}" for number in range(40)]
+        app = AnalysisApp(source, FakeHealth(), lambda: at(2), AnalysisLimits(), 10)
+        running = asyncio.create_task(app.run())
+        source.say(replace(a_topology(), clusters={name: Cluster(name, name) for name in names}))
+        first = await app.preflight_fleet(0, "")
+        second = await app.preflight_fleet(0, first.next_page_token)
+        assert [entry.cluster for page in (first, second) for entry in page.undecided] == names
+        assert (max(source.counts), bool(first.next_page_token), second.next_page_token) == (8, True, "")
+        running.cancel()
+
+    run_virtually(scenario())

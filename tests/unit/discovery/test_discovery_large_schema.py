@@ -92,3 +92,28 @@ def test_repair_is_found_although_a_refresh_times_out() -> None:
             assert not app.instance(A.key).shortfalls
 
     run_virtually(scenario())
+
+
+class SlowRunner(ScriptedRunner):
+    async def ask(self, key, queries):
+        results = await super().ask(key, queries)
+        await asyncio.sleep(10)
+        return results
+
+
+def test_other_clusters_are_inspected_meanwhile_but_not_the_same_one() -> None:
+    async def scenario() -> None:
+        fleet = [replace(instance(name), version="8.4.0") for name in ("p", "q")]
+        app, runner = DiscoveryApp(settings_for(*fleet), LoopClock(), NoStore(), StoredTopology()), SlowRunner()
+        inspector = Inspector(app, runner)
+        async with asyncio.TaskGroup() as tasks:
+            running = tasks.create_task(app.run(ScriptedProber(*fleet)))
+            for name in ("p:3306", "p:3306", "q:3306"):
+                tasks.create_task(inspector.inspect(name))
+                await asyncio.sleep(2)
+            assert [key.host for key in runner.asked] == ["p", "q"]
+            await asyncio.sleep(30)
+            assert [key.host for key in runner.asked] == ["p", "q", "p"]
+            running.cancel()
+
+    run_virtually(scenario())
