@@ -51,7 +51,7 @@ from services.shared.runtime.config.configuration import drop_in_files, read_set
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.reloading import Reloading
 from services.shared.runtime.config.settings import store_directory
-from services.shared.runtime.config.values import EXIT_CONFIG, config_path, read_secret
+from services.shared.runtime.config.values import EXIT_CONFIG, OBSERVATIONS_FILE, config_path, read_secret
 from services.shared.runtime.rpc.audit_trail import to_consensus
 from services.shared.runtime.rpc.grpc_client import open_blocking_channel, open_channel
 from services.shared.runtime.rpc.grpc_server import GrpcServer
@@ -207,7 +207,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
         trust=lambda: trust.state,
         keep_claims=lambda node, keys, notice: GroupClaims(node, reach(node.state, keys).connection, notice).run(),
         admission=admission if settings.managed_accounts else None,
-        observations_file=settings.data_dir / "observations.pb",
+        observations_file=settings.data_dir / OBSERVATIONS_FILE,
     )
     async with assemble(settings, ports) as recovery:
         api, node_state = recovery.api, recovery.app.node.state

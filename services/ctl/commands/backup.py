@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import io
 import os
+import shutil
 import sqlite3
 import tarfile
 import tempfile
@@ -24,7 +25,7 @@ from services.ctl.settings import CtlSettings
 from services.ctl.text import good, line
 from services.shared.runtime.config.configuration import drop_in_files
 from services.shared.runtime.config.settings import load_settings
-from services.shared.runtime.config.values import config_path
+from services.shared.runtime.config.values import OBSERVATIONS_FILE, config_path
 from services.shared.runtime.private_files import sync_path
 
 _LOCAL_STORES: Final = ("discovery.db", "analysis.db")
@@ -129,7 +130,7 @@ def _list_files(config_dir: Path, data_dir: Path, scratch: Path) -> list[Path]:
     for directory in filter(Path.exists, (config_dir, data_dir / "tls")):
         paths |= {directory, *directory.rglob("*")}
     # The data directory may be below that of the configuration, and so may the archive that is being written.
-    live_stores = {*data_dir.glob("*.db*"), *data_dir.glob("consensus*")}
+    live_stores = {*data_dir.glob("*.db*"), *data_dir.glob("consensus*"), data_dir / OBSERVATIONS_FILE}
     return sorted(path for path in paths - live_stores - {config_dir / NOTICE_FILE} if not path.is_relative_to(scratch))
 
 
@@ -143,13 +144,15 @@ def _write_archive(scratch: Path, config_file: Path, data_dir: Path, passphrase:
                 contextlib.closing(sqlite3.connect(scratch / name)) as copy,
             ):
                 store.backup(copy)
+    with contextlib.suppress(FileNotFoundError):
+        shutil.copyfile(data_dir / OBSERVATIONS_FILE, scratch / OBSERVATIONS_FILE)
     path = scratch / "archive"
     path.touch(mode=0o600)
     with path.open("wb") as stream:
         with tarfile.open(fileobj=stream, mode="w") as archive:
             secrets = _add_files(archive, _list_files(config_file.parent, data_dir, scratch), config_file, passphrase)
             owner = archive.gettarinfo(data_dir)
-            for copy_file in sorted(scratch.glob("*.db")):
+            for copy_file in sorted((*scratch.glob("*.db"), *scratch.glob(OBSERVATIONS_FILE))):
                 entry = archive.gettarinfo(copy_file, str(data_dir / copy_file.name))
                 entry.mode, entry.uid, entry.gid = 0o600, owner.uid, owner.gid
                 entry.uname, entry.gname = owner.uname, owner.gname

@@ -56,6 +56,7 @@ async def test_secrets_are_encrypted_or_left_out_and_the_restore_says_what_is_mi
     passwords = [file.read_bytes().strip() for file in etc.glob("*password")]
     assert len(passwords) >= 3
     (passphrase := tmp_path / "passphrase").write_text(PASSPHRASE)
+    (observations := host.keys.directory.with_name("observations.pb")).write_bytes(b"\x18\x01")
     before = content_of(host)
 
     done = await host.run("node", "backup", str(plain))
@@ -67,6 +68,7 @@ async def test_secrets_are_encrypted_or_left_out_and_the_restore_says_what_is_mi
     unpack(host, encrypted)
     await host.json("node", "restore-keys", "--passphrase-file", str(passphrase))
     assert content_of(host) == before
+    assert observations.read_bytes() == b"\x18\x01"
 
     for archive in (plain, encrypted):  # The passphrase may be lost.
         unpack(host, archive)

@@ -17,6 +17,8 @@ from typing import Final
 
 from services.shared.topology.key import InstanceKey, is_loopback_host, parse_endpoint
 
+OBSERVATIONS_FILE: Final = "observations.pb"
+"""In the data directory: the past states of the clusters, for the report on a period."""
 JOINED_FILE: Final = "tls/joined.binpb"
 """In the data directory of a node that has joined: the `TrustState` of that moment. It applies until the node's log has
 reached it, because an empty log, and the past that it replays, would admit nodes that were removed."""
