@@ -4,7 +4,8 @@ Three nodes of five services watch a primary and two replicas with the default s
 is measured after everything has settled; the leader needs most. Memory is the proportional set size (PSS) of the leader
 after the other nodes were killed, so that it does not share its libraries with them.
 
-`AGENT=1` measures the agent of the primary instead; its memory is the resident set size.
+`NODES=1` measures a node without a group. `AGENT=1` measures the agent of the primary instead; its memory is the
+resident set size.
 """
 
 from __future__ import annotations
@@ -34,12 +35,12 @@ _SETTLE_S: Final = 5.0
 
 async def main() -> None:
     """Run the benchmark as the environment asks."""
-    seconds = float(os.environ.get("SECONDS", "60"))
+    seconds, node_count = float(os.environ.get("SECONDS", "60")), int(os.environ.get("NODES") or "3")
     with tempfile.TemporaryDirectory(prefix="primacy-bench-") as directory:
         async with Lab() as lab:
-            progress("starting three servers and three nodes")
+            progress("starting the servers and the nodes")
             fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
-            async with Suite(fleet, Path(directory), default_timers=True, forked=False) as suite:
+            async with Suite(fleet, Path(directory), nodes=node_count, default_timers=True, forked=False) as suite:
                 await suite.settled(fleet, within=_START_S)
                 if os.environ.get("AGENT") == "1":
                     async with agent_of(suite, Path(directory, "agent"), fleet.primary, interpreter=PYTHON) as agent:

@@ -43,6 +43,7 @@ from services.consensus.ports import Broken, Clock, Report, TraceObserver, Trans
 from services.consensus.snapshots import SnapshotInstaller, SnapshotSender
 from services.consensus.store_health import StoreWatch
 from services.consensus.store_writes import WAIT_NS, DurableBatches, Install, StoreWrite, UnwrittenRows
+from services.shared.runtime.clock import until_tick_s
 
 log = logging.getLogger(__name__)
 
@@ -399,7 +400,7 @@ class MemberLoop(MemberRequests):
         """Compact the log when it is too long (N1)."""
         if self._halted:
             return
-        self._loop.call_later(COMPACT_S, self._compact)
+        self._loop.call_later(until_tick_s(COMPACT_S), self._compact)
         now = self._read_clock()
         index = compaction_target(self._core.status(), self._sending.in_transit, self._retention, now)
         if index is not None:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections import Counter
+from itertools import permutations
 
 import pytest
 
 from tests.simulation.fleet import Fleet
 from tests.simulation.test_promises import STRICT, THREE, run
+from tests.simulation.test_roles import run as succeed
+from tests.simulation.test_roles import wait
 
 pytestmark = pytest.mark.quick
 
@@ -71,3 +75,28 @@ def test_messages_of_an_idle_minute_stay_within_their_budget(node_count: int, bu
         assert 3 * counts.total() <= budget, counts
 
     run(script, THREE, STRICT, node_count=node_count)
+
+
+def _count_objects(root: object) -> int:
+    """Return how many objects a value holds, apart from classes."""
+    seen, unvisited = set[int](), [root]
+    while unvisited:
+        if id(value := unvisited.pop()) not in seen and not isinstance(value, type):
+            seen.add(id(value))
+            fields = getattr(value, "__struct_fields__", ())
+            unvisited += (*gc.get_referents(value), *(getattr(value, name) for name in fields))
+    return len(seen)
+
+
+def test_journal_holds_a_switchover_within_its_budget_of_objects() -> None:
+    async def script(fleet: Fleet) -> None:
+        (node,), counts = fleet.nodes, []
+        assert node.recovery is not None
+        for _ in range(2):
+            for primary, successor in permutations(("p.dc1:3306", "r1.dc2:3306")):
+                await succeed(fleet, f"switchover {primary} --to {successor}")
+                await wait(fleet, 1)
+            counts.append(_count_objects(node.recovery.app.node.state.records))
+        assert (counts[1] - counts[0]) / 2 <= 150, "a node keeps 1,000 of them"
+
+    run(script, THREE, node_count=1)

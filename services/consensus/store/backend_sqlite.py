@@ -217,6 +217,7 @@ class SqliteBackend(Backend):
         raw.execute("PRAGMA synchronous=FULL")
         raw.execute("PRAGMA fullfsync=ON")
         raw.execute("PRAGMA wal_autocheckpoint=0")
+        raw.execute("PRAGMA cache_size=-512")  # KiB. The member reads its state from memory.
         mode = raw.execute("PRAGMA journal_mode").fetchone()[0]
         synchronous = raw.execute("PRAGMA synchronous").fetchone()[0]
         if mode != "wal" or synchronous != _SYNC_FULL:

@@ -142,14 +142,23 @@ def step_from_proto(message: pb.Step, hold: timedelta | None = None) -> Step:
     """
     if _step_kind(message.kind) is None:
         raise KeyError(message.kind)
-    step = replace(_step_from_proto(message), hold=hold, state=_step_state(message.state))
-    if not message.operations:
-        return step
-    try:
-        dialect, operations, undo = _OPERATIONS.decode(message.operations)
-    except msgspec.DecodeError as error:
-        raise KeyError(str(error)) from None
-    return replace(step, dialect=dialect, operations=operations, undo=undo)
+    shared = {"hold": _shared(hold), "outcome": _shared(message.outcome), "purpose": _shared(message.purpose)}
+    if encoded := message.operations:
+        decode = _known_operations if len(encoded) <= _MAX_KNOWN_STEP else _OPERATIONS.decode
+        try:
+            shared["dialect"], shared["operations"], shared["undo"] = decode(encoded)
+        except msgspec.DecodeError as error:
+            raise KeyError(str(error)) from None
+    return replace(_step_from_proto(message), state=_step_state(message.state), **shared)
+
+
+@lru_cache(maxsize=512)
+def _shared(value: Any) -> Any:
+    """Return an equal value that is in memory already. The recoveries of a cluster repeat most of their steps."""
+    return value
+
+
+_known_operations: Final = lru_cache(maxsize=512)(_OPERATIONS.decode)
 
 
 convert_with(Step, step_to_proto, step_from_proto)

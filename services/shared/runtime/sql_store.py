@@ -139,6 +139,7 @@ def make_engine(url: str) -> sa.Engine:
         with closing(connection.cursor()) as cursor:
             cursor.execute("PRAGMA journal_mode=WAL")
             cursor.execute("PRAGMA synchronous=NORMAL")
+            cursor.execute("PRAGMA cache_size=-512")  # KiB for each connection; the kernel caches the file, too.
 
     return engine
 

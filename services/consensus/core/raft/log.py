@@ -155,7 +155,7 @@ class Retention:
     """
 
     snapshot_entries: int = 10_000
-    snapshot_bytes: int = 64 << 20
+    snapshot_bytes: int = 4 << 20
     trailing_entries: int = 5_000
     max_log: int = 256 << 20
     follower_memory: int = 600_000 * MILLISECOND

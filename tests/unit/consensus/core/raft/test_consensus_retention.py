@@ -58,3 +58,7 @@ def _peer(match: int, heard_s: int | None = 0, state: ReplicationState = Replica
 )
 def test_target(status: CoreStatus, in_transit: tuple[LogMark, ...], target: int | None) -> None:
     assert compaction_target(status, in_transit, LIMITS, NOW) == target
+
+
+def test_default_keeps_a_few_megabytes_of_large_entries() -> None:
+    assert compaction_target(_status(3500, size=5 * MB), (), Retention(), NOW) == 2500
