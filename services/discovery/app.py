@@ -8,6 +8,7 @@ store use threads.
 from __future__ import annotations
 
 import asyncio
+import math
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -44,8 +45,9 @@ from services.discovery.core.topology.selection import InstanceFilter
 from services.discovery.core.topology.topology import Topology
 from services.discovery.polling import Poller
 from services.discovery.ports import Clock, History, Prober, ProfileReader, QueryRunner, Resolver, Store
-from services.discovery.publisher import Publisher
+from services.discovery.publisher import GATHER_S, Publisher
 from services.discovery.settings import DiscoverySettings
+from services.discovery.watch import MAX_ANNOTATED_AT_ONCE
 from services.shared.registry.items import Registry
 from services.shared.replication.readiness import readiness_of
 from services.shared.runtime.errors import AmbiguousCluster, ClusterUnknown, InstanceUnknown
@@ -175,7 +177,18 @@ class DiscoveryApp:
 
     def apply_registry(self, registry: Registry) -> None:
         """Apply the registry entries about instances and clusters."""
-        self._publisher.publish(self._topology.apply_registry(registry, self._clock.utc_now()), urgent=True)
+        max_clusters = MAX_ANNOTATED_AT_ONCE if self.ready and self._poller.watch.is_on else math.inf
+        was_annotating = self._topology.has_unannotated
+        delta = self._topology.apply_registry(registry, self._clock.utc_now(), max_clusters)
+        self._publisher.publish(delta, urgent=True)
+        if not was_annotating:
+            self._annotate_gradually()
+
+    def _annotate_gradually(self) -> None:
+        if self._topology.has_unannotated and not self._poller.is_failing_over:
+            self._poller.watch.annotate_next()
+        if self._topology.has_unannotated:
+            asyncio.get_running_loop().call_later(GATHER_S, self._annotate_gradually)
 
     def _probe_cluster(self, cluster_id: str) -> None:
         self._poller.probe_soon(self._topology.get_member_keys(cluster_id))

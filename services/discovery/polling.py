@@ -190,7 +190,7 @@ class Poller:
             self._drop_unseen(key)
         elif not self.watch.is_probing(key):
             depth, is_primary = self._probe_calls.routine_depth(key, now_ns), self._schedule.is_primary(key)
-            is_busy = self._room <= len(self._waiting) or self._is_failing_over or not self._ready.is_set()
+            is_busy = self._room <= len(self._waiting) or self.is_failing_over or not self._ready.is_set()
             may_watch = depth is ProbeDepth.ROUTINE or (is_busy and self._probe_calls.may_put_off_full(key, now_ns))
             if may_watch and key not in self._running and self.watch.send(key):
                 return
@@ -215,7 +215,7 @@ class Poller:
 
     @property
     def _has_first_probe(self) -> bool:
-        return self._first_round.has_next and not self._is_failing_over
+        return self._first_round.has_next and not self.is_failing_over
 
     @property
     def is_overloaded(self) -> bool:
@@ -223,7 +223,7 @@ class Poller:
         return self.watch.is_on and self._max_routine < 2 * LEAST_ROUTINE
 
     @property
-    def _is_failing_over(self) -> bool:
+    def is_failing_over(self) -> bool:
         return self._clock.boottime_ns() < self._failover_ns + _FAILOVER_NS
 
     async def _age(self) -> None:
@@ -234,7 +234,7 @@ class Poller:
             if self._publisher.has_shown.is_set():
                 expired = self._topology.expire_readings(self._clock.utc_now(), self._pause, self._first_round.unread)
                 self._publisher.publish(expired, urgent=True)
-            if self._ready.is_set() and not self._is_failing_over:
+            if self._ready.is_set() and not self.is_failing_over:
                 self.watch.take_turn(poll_s / ticks * min(self._max_routine / (4 * LEAST_ROUTINE), 1))
             self.watch.primary_period = self._settings.poll * (
                 self._schedule.stretch if self._ready.is_set() else MAX_STRETCH

@@ -34,6 +34,8 @@ TURN_S: Final = 30.0
 """Clients get new readings of a calm cluster this often, as far as `MAX_READINGS_PER_S` allows."""
 MAX_READINGS_PER_S: Final = 50
 """A reading costs more than a millisecond on its way through the services."""
+MAX_ANNOTATED_AT_ONCE: Final = 25
+"""Clusters that get new names, sites or rules in one message. A thousand would stall all services for a second."""
 
 
 class Watch:
@@ -169,6 +171,13 @@ class Watch:
         self._credit = min(self._credit, 0.0) + per_s * elapsed_s
         while self._unsent and self._credit > 0:
             self._credit -= self._send_readings(next(iter(self._unsent)))
+
+    def annotate_next(self) -> None:
+        """Continue a large change of the registry. Its clusters stay calm."""
+        delta = self._topology.annotate_next(MAX_ANNOTATED_AT_ONCE, self._clock.utc_now())
+        self._publisher.publish(delta, urgent=False, routine=True)
+        for cluster_id in sorted({server.cluster_id for server in delta.changed.values()} & self._unsent.keys()):
+            self._send_readings(cluster_id)
 
     def _send_readings(self, cluster_id: str) -> int:
         """Send all readings of a cluster, so that clients compare positions of about one time; return their number."""

@@ -18,7 +18,7 @@ from services.shared.group.follower import ConsensusFollower
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import MIN_LENIENT_TIMEOUT, Policy, effective_policy
 from services.shared.runtime.clock import monotonic_s
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import key_of
 
 log = logging.getLogger(__name__)
 
@@ -67,7 +67,6 @@ class DirectoryFollower:
         self._holders: dict[str, str] = {}
         """The cluster that each alias belongs to."""
         self.registry = Registry()
-        self._effective: dict[PublishedPrimary, Policy] = {}
         self._drain_ends: dict[str, tuple[int, float]] = {}
         """The log index and the monotonic end of the last drain of each cluster."""
         self.next_change = asyncio.Event()
@@ -113,12 +112,7 @@ class DirectoryFollower:
         return max(self.policy_of(primary).failure_timeout, MIN_LENIENT_TIMEOUT).total_seconds()
 
     def policy_of(self, primary: PublishedPrimary) -> Policy:
-        if primary not in self._effective:
-            host, _, port = primary.endpoint.rpartition(":")
-            key = InstanceKey(host, int(port))
-            policy = effective_policy(self.registry, primary.cluster_id, key)
-            self._effective[primary] = policy
-        return self._effective[primary]
+        return effective_policy(self.registry, primary.cluster_id, key_of(primary.endpoint))
 
     def is_draining(self, primary: PublishedPrimary) -> bool:
         """Return whether a drain has no end in the log yet. The primary may be read-only, also after the deadline."""
@@ -151,7 +145,7 @@ class DirectoryFollower:
             tasks.create_task(self._consensus.follow_registry(self._take_registry, _log_loss))
 
     def _take_registry(self, registry: Registry) -> None:
-        self.registry, self._effective = registry, {}
+        self.registry = registry
 
     def _take_primaries(self, message: primary_pb2.WatchPrimariesResponse, first: bool) -> None:
         self._heard_at, self._staleness_s = monotonic_s(), message.staleness.ToTimedelta().total_seconds()

@@ -183,6 +183,9 @@ class FleetStore(Protocol):
     ) -> Sequence[WriteDeclarationsResponse.Refusal]:
         """Write items and change records, all or none; return why items are refused."""
 
+    async def mark_discovering(self, owner: str, lifetime: timedelta | None) -> None:
+        """Write `DISCOVERING_POOL`; None deletes it."""
+
 
 FindCluster = Callable[[InstanceKey], Awaitable[str]]
 """Discovers a server, and returns the ID of its cluster; or raises `DeclarationRefused`."""

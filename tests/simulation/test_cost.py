@@ -8,7 +8,9 @@ from collections import Counter
 from itertools import permutations
 
 import pytest
+from primacy.recovery.v1 import fleet_pb2
 
+from services.ctl.client import FLEET
 from tests.simulation.fleet import Fleet
 from tests.simulation.test_promises import STRICT, THREE, run
 from tests.simulation.test_roles import run as succeed
@@ -98,5 +100,17 @@ def test_journal_holds_a_switchover_within_its_budget_of_objects() -> None:
                 await wait(fleet, 1)
             counts.append(_count_objects(node.recovery.app.node.state.records))
         assert (counts[1] - counts[0]) / 2 <= 150, "a node keeps 1,000 of them"
+
+    run(script, THREE, node_count=1)
+
+
+def test_large_fleet_file_reaches_the_services_in_parts_and_applies_as_a_whole() -> None:
+    async def script(fleet: Fleet) -> None:
+        (node,), before = fleet.nodes, _messages(fleet)
+        assert node.recovery is not None
+        document = "".join(f'servers.db{number} = {{ site = "east", force = true }}\n' for number in range(1000))
+        await fleet.workstation.call(FLEET, fleet_pb2.ApplyFleetRequest(document=document, reason="test"))
+        assert len(node.recovery.app.node.state.registry.sites) >= 1000
+        assert (_messages(fleet) - before)["/primacy.consensus.v1.RegistryService/WatchRegistry"] >= 12
 
     run(script, THREE, node_count=1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from msgspec.structs import replace
@@ -61,9 +62,12 @@ def check_items(
     if refusals:  # The other items would be checked against an incomplete result.
         return command, refusals
     result.write_all(0, 0, command)
+    name_counts = Counter(name.value.alias for name in result.all("cluster_name"))
     for number, write in writes.items():
+        item = result.get(write.kind, write.key)
         try:
-            if (item := result.get(write.kind, write.key)) is not None:
+            # The check of a name reads all the others.
+            if item is not None and (item.kind != "cluster_name" or name_counts[item.value.alias] > 1):
                 _check_item(item, stored.get(write.kind, write.key), result)
         except DomainError as error:
             refusals += _refusals(number, error)

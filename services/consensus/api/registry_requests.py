@@ -18,7 +18,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 from google.protobuf.duration_pb2 import Duration
@@ -332,25 +332,30 @@ def filter_from_request(request: Any) -> Callable[[Item], bool]:
 
 def item_from_request(kind: Kind, request: Any, required: Collection[str], ignored: Collection[str] = ()) -> Any:
     """Return the item that a request describes, in its canonical form, or raise `InvalidField`."""
-    message = MESSAGES[kind.name]()
     source, path = _source(kind, request)
     given = {field.name for field, _ in source.ListFields()} - Item.FROM_LOG.union(ignored)
-    in_request = {field.name: field.name for field in message.DESCRIPTOR.fields} | {"cluster_id": cluster_field(source)}
     parsers = {
-        field.name: partial(
+        name: partial(
             _canonical,
             field,
-            getattr(source, in_request[field.name]),
-            path + in_request[field.name],
+            getattr(source, in_request),
+            path + in_request,
             kind.longest_text,
-            required=field.name in required,
+            required=name in required,
         )
-        for field in message.DESCRIPTOR.fields
-        if in_request[field.name] in given or field.name in required
+        for name, in_request, field in _list_fields(kind.name, cluster_field(source))
+        if in_request in given or name in required
     }
     if "scope" in required and source.WhichOneof("scope") is None:
         parsers = {"scope": partial(_refuse_missing_scope, kind, whole=source is not request), **parsers}
-    return type(message)(**parse_all(**parsers))
+    return MESSAGES[kind.name](**parse_all(**parsers))
+
+
+@cache
+def _list_fields(kind: str, cluster: str) -> Sequence[tuple[str, str, Any]]:
+    """Return the name of each field of an item, its name in a request that calls the cluster so, and the field."""
+    fields = MESSAGES[kind].DESCRIPTOR.fields
+    return [(field.name, cluster if field.name == "cluster_id" else field.name, field) for field in fields]
 
 
 def cluster_field(message: Any) -> str:

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import sys
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -225,6 +226,8 @@ async def _is_missing(call: Awaitable[object]) -> bool:
     return False
 
 
+_MAX_CHANGED_ITEMS: Final = 250
+"""In one message of a change. Converting thousands at once would stall this service and its clients."""
 _SERVICE: Final = registry_pb2.DESCRIPTOR.services_by_name["RegistryService"]
 
 
@@ -417,19 +420,26 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
     async def WatchRegistry(
         self, request: registry_pb2.WatchRegistryRequest, context: Any
     ) -> AsyncIterator[registry_pb2.WatchRegistryResponse]:
+        max_items = sys.maxsize  # Clients are not ready while they have a part of the first message.
         async for delta in watch_registry(self._app.loop, progress_interval_s(context)):
             staleness = convert.nanoseconds_to_proto(self._app.staleness_ns())
-            changed = chunks([item.message for item in delta.changed])
-            removed = chunks([item.message for item in delta.removed])
             # One side is usually empty: its empty chunk goes with the first chunk of the other side.
-            parts = list(itertools.zip_longest(changed, removed, fillvalue=()))
-            for number, (new, gone) in enumerate(parts, start=1):
+            sides = [_in_chunks(items, max_items) for items in (delta.changed, delta.removed)]
+            parts, max_items = itertools.zip_longest(*sides, fillvalue=()), _MAX_CHANGED_ITEMS
+            for part, following in itertools.pairwise(itertools.chain(parts, [None])):
+                new, gone = part or ((), ())
                 yield registry_pb2.WatchRegistryResponse(
                     revision=delta.revision,
                     changed=new,
                     removed=gone,
-                    complete=number == len(parts),
+                    complete=following is None,
                     policy_revision=delta.policy_revision,
                     staleness=staleness,
                     group_version=delta.group_version,
                 )
+
+
+def _in_chunks(items: Sequence[Item], max_items: int) -> Iterator[Sequence[registry_pb2.RegistryItem]]:
+    """Convert items when their chunk is due; none yield one empty chunk."""
+    for start in range(0, len(items) or 1, max_items):
+        yield from chunks([item.message for item in items[start : start + max_items]])

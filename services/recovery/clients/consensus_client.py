@@ -42,6 +42,7 @@ from services.recovery.messages.convert import (
 from services.recovery.ports import JournalRefused, JournalUnavailable, LeaseRefused
 from services.shared.group.convert import closure_to_proto, pause_to_proto
 from services.shared.mapping import duration_to_proto
+from services.shared.registry.items import DISCOVERING_POOL
 from services.shared.runtime.errors import (
     DependencyUnavailable,
     DomainError,
@@ -221,6 +222,14 @@ class ConsensusClient:
             if remote.reason == "UPGRADE_UNFINISHED" or remote.code is grpc.StatusCode.INVALID_ARGUMENT:
                 raise DeclarationRefused(remote.message) from None
             _raise("", remote)
+
+    async def mark_discovering(self, owner: str, lifetime: timedelta | None) -> None:
+        fields = {"name": DISCOVERING_POOL, "owner": owner, "reason": "a fleet file is discovering clusters"}
+        if lifetime is None:
+            await _call("", self.registry.DeletePool(registry_pb2.DeletePoolRequest(**fields), **_within()))
+        else:
+            request = registry_pb2.SetPoolRequest(**fields, expire_after=duration_to_proto(lifetime))
+            await _call("", self.registry.SetPool(request, **_within()))
 
     async def name_cluster(self, cluster_id: str, alias: str, owner: str) -> None:
         request = registry_pb2.SetClusterNameRequest(cluster=cluster_id, alias=alias, owner=owner, force=True)

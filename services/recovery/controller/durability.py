@@ -46,6 +46,7 @@ _TICK_S: Final = 0.25
 _AT_ONCE: Final = 4
 _COMPARED_PER_TICK: Final = 50
 """The most clusters examined for semi-sync changes at once; more would delay the renewal of the leader lease."""
+_COMPARED_BESIDE_FAILOVER: Final = 10
 _ROUTINE_S: Final = 60.0
 """Seconds between routine checks of semi-sync settings, needed because probes do not read persisted variables."""
 _CATCH_UP_S: Final = 2.0
@@ -118,7 +119,8 @@ class DurabilityKeeper:
             for key in state.primaries
             if self._schedules[key].version != self._version_of(key) and state.is_ready_for(key)
         ]
-        for cluster_id in sorted(changed, key=lambda key: self._schedules[key].compared_s)[:_COMPARED_PER_TICK]:
+        count = _COMPARED_BESIDE_FAILOVER if changed and state.is_failing_over(utc_now()) else _COMPARED_PER_TICK
+        for cluster_id in sorted(changed, key=lambda key: self._schedules[key].compared_s)[:count]:
             schedule, facts = self._schedules[cluster_id], self._facts(state.primaries[cluster_id])
             if facts is not None and facts != schedule.facts:
                 schedule.due_s, schedule.pause_s = min(schedule.due_s, monotonic_s()), _TICK_S

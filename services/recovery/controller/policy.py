@@ -64,8 +64,6 @@ class Policies:
         self._node_state = node_state
         self._defaults = defaults
         self._topology: _CachedTopology | None = None
-        self._cache: dict[tuple[str, InstanceKey | None], Policy] = {}
-        self._cache_of: Registry | None = None
         self._hands_off_cache: tuple[Registry, Mapping[InstanceKey, str]] | None = None
 
     def policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> Policy:
@@ -78,12 +76,7 @@ class Policies:
 
     def declared_policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> Policy:
         """Return the policy that applies unless another group acts on the cluster."""
-        registry, scope = self._node_state.registry, (cluster_id, instance)
-        if registry is not self._cache_of:
-            self._cache, self._cache_of = {}, registry
-        if scope not in self._cache:
-            self._cache[scope] = effective_policy(registry, cluster_id, instance, self._defaults)
-        policy = self._cache[scope]
+        policy = effective_policy(self._node_state.registry, cluster_id, instance, self._defaults)
         if self._node_state.has_shared_backend(cluster_id):
             # A switchover there would make the backend read-only, and then lose the lease that it needs to continue.
             sources = {name: source for name, source in policy.sources.items() if name != "mode"}

@@ -37,7 +37,7 @@ from services.recovery.core.procedures.safety.loss_bounds import choose_previous
 from services.recovery.core.procedures.safety.other_groups import OtherGroup
 from services.recovery.core.rules.decision.attempts import MATCH_ALL, RecoveryFilter
 from services.shared.group.record import Pause
-from services.shared.registry.items import Registry, Scope, holds_at
+from services.shared.registry.items import DISCOVERING_POOL, Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now
 from services.shared.runtime.errors import AmbiguousCluster, ClusterUnknown, InvalidField, RecoveryUnknown
 from services.shared.topology.findings import FindingKind
@@ -103,8 +103,9 @@ class NodeState:
     store_ids: frozenset[str] = frozenset()
     """Those of all members, also of members that were removed since this process started. Any thread may read it."""
     other_groups: dict[str, OtherGroup] = field(default_factory=dict)
-    _settled_ids: frozenset[str] | None = None
     """By cluster ID, the other primacy group that acts on it. Only the leader looks for them."""
+    settled_ids: frozenset[str] | None = None
+    """The clusters that were known when a fleet file began to discover others; None = none is doing that."""
     searched_clusters: set[str] | None = None
     """The clusters in which this leader has looked for another group; None = this node never looks."""
     starts: dict[InstanceKey, Start] = field(default_factory=dict)
@@ -201,14 +202,16 @@ class NodeState:
             self.other_groups[cluster_id] = other
         self._note_gates([Scope(cluster_id)])
 
-    def observe_clusters_but(self, cluster_ids: frozenset[str] | None) -> None:
-        """Only observe all other clusters, which a fleet file is adding with their policies; None ends that."""
-        observed = [Scope(key) for key in self.snapshot.clusters if self.awaits_policy(key)]
-        self._settled_ids = cluster_ids
-        self._note_gates(observed)
-
     def awaits_policy(self, cluster_id: str) -> bool:
-        return self._settled_ids is not None and bool(cluster_id) and cluster_id not in self._settled_ids
+        """Return whether a fleet file may be adding a cluster with its policy, so that it must only be observed."""
+        return self.settled_ids is not None and bool(cluster_id) and cluster_id not in self.settled_ids
+
+    def _note_discovering(self, *, is_discovering: bool) -> None:
+        if not is_discovering:
+            self._note_gates([Scope(key) for key in self.snapshot.clusters if self.awaits_policy(key)])
+            self.settled_ids = None
+        elif self.settled_ids is None and self.ready:  # A node that is starting would take every cluster for a new one.
+            self.settled_ids = frozenset({*self.snapshot.clusters, *self.primaries})
 
     def note_start(self, server: InstanceKey, start: Start) -> None:
         """Keep how a MariaDB server has started, because any later `SET` hides that."""
@@ -559,6 +562,8 @@ class NodeState:
         self._note_gates(scope for scope in scopes if before.policies.get(scope) != registry.policies.get(scope))
         if registry.downtimes is not before.downtimes:
             self._note_gates(before.downtimes.keys() - registry.downtimes.keys())
+        if complete and (self.settled_ids is not None or registry.pools is not before.pools):
+            self._note_discovering(is_discovering=DISCOVERING_POOL in registry.pools)
         if before.recoveries_off is not None and registry.recoveries_off is None:
             self._note_gates([Scope()])
         if registry.group_version != before.group_version:  # It decides the default durability.

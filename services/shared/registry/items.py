@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import cached_property
@@ -17,6 +17,7 @@ from services.shared.topology.convert import key_from_proto, rule_from_proto
 from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.value import altered
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +49,8 @@ def scopes_of(cluster_id: str, instance: InstanceKey | None = None) -> tuple[Sco
 RECOVERIES: Final = "recoveries"
 """Setting: the global switch; `off` = automatic recoveries are disabled, absent = enabled."""
 _OFF: Final = "off"
+DISCOVERING_POOL: Final = "primacy-apply"
+"""An empty pool that exists while a fleet file discovers clusters. Every node then only observes the new ones."""
 _PLACES: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "downtime": ("downtimes", Scope.of),
     "promotion_rule": ("rules", lambda rule: key_from_proto(rule.instance)),
@@ -147,6 +150,11 @@ class Registry:
         )
 
     @cached_property
+    def effective_policies(self) -> dict[Hashable, Any]:
+        """The results of `effective_policy` for these items."""
+        return {}
+
+    @cached_property
     def tags_of(self) -> Mapping[InstanceKey, tuple[Tag, ...]]:
         """The tags of each instance, by name."""
         by_instance = defaultdict(list)
@@ -198,11 +206,10 @@ class Registry:
         rule = self.rule_of(instance.key)
         if downtime is None and rule is None:
             return instance
-        return replace(
-            instance,
-            downtime=as_downtime(downtime) if downtime is not None else instance.downtime,
-            promotion_rule=instance.promotion_rule if rule is None else rule,
-        )
+        values = instance.downtime if downtime is None else as_downtime(downtime), rule or instance.promotion_rule
+        if values == (instance.downtime, instance.promotion_rule):  # Discovery has applied them already.
+            return instance
+        return altered(instance, downtime=values[0], promotion_rule=values[1])
 
     def over(
         self,
@@ -217,15 +224,12 @@ class Registry:
                 After the loss of a data centre, hundreds of replicas are in downtime.
         """
         old, result = (before[0].instances, before[1].instances) if before is not None else ({}, {})
-        concerned = [
-            result[key] if (instance := snapshot.instances[key]) is old.get(key) else self.on(instance, now)
-            for key in self._concerned(snapshot)
-        ]
-        return (
-            snapshot.with_instances((), renewed={instance.key: instance for instance in concerned})
-            if concerned
-            else snapshot
-        )
+        annotated = {}
+        for key in self._concerned(snapshot):
+            instance = snapshot.instances[key]
+            if (newer := result[key] if instance is old.get(key) else self.on(instance, now)) is not instance:
+                annotated[key] = newer
+        return snapshot.with_instances((), renewed=annotated) if annotated else snapshot
 
     @cached_property
     def _scopes(self) -> tuple[frozenset[str], frozenset[InstanceKey]]:

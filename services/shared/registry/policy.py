@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
@@ -233,6 +234,12 @@ policy_to_proto, _from_proto = mapping(
 
 def values_of(stored: pb.Policy) -> dict[str, Any]:
     """Return the values that a stored policy decides, by field. Enum values of a later version count as not set."""
+    return dict(_decode_values(stored.SerializeToString()))
+
+
+@lru_cache(maxsize=4096)  # A policy has dozens of fields, and is read again after each change of the registry.
+def _decode_values(encoded: bytes) -> dict[str, Any]:
+    stored = pb.Policy.FromString(encoded)
     names = {
         descriptor.name
         for descriptor, value in stored.ListFields()
@@ -274,6 +281,13 @@ def effective_policy(
 
     The mode of `defaults` is an upper limit: a node that was started in mode `observe` never acts.
     """
+    key = cluster_id, instance if instance and Scope(instance=instance) in registry.policies else None, defaults
+    if (policy := registry.effective_policies.get(key)) is None:
+        policy = registry.effective_policies[key] = _combine_policies(registry, *key)
+    return policy
+
+
+def _combine_policies(registry: Registry, cluster_id: str, instance: InstanceKey | None, defaults: Policy) -> Policy:
     policies = registry.policies
     values: dict[str, Any] = {}
     sources: dict[str, pb.Policy] = {}

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
+import socket
 import tomllib
 from contextlib import closing
 
 import pytest
+from primacy.recovery.v1 import fleet_pb2, fleet_pb2_grpc
 
 from benchmarks.fleet import ScriptedProcess
 from benchmarks.wire_fleet import PORT, layout
 from lab.eventually import eventually
+from lab.nodes.command_line import primacy
 from lab.nodes.operator import Operator, is_read_only, named_shop, suite_of
 from lab.nodes.suite import Suite
 from lab.ports import ports_in_a_row
 from services.shared.registry.fleet_file import write_fleet_file
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(330)]
@@ -139,3 +144,41 @@ async def test_a_refused_file_changes_nothing(lab, tmp_path) -> None:
         await operator.run(f"apply {file} --plan")
         await operator.run(f"apply {file} --prune --reason test")
         assert "servers" not in tomllib.loads(await operator.run("export"))
+
+
+async def test_a_leader_dies_between_the_discovery_and_the_commit(lab, tmp_path) -> None:
+    fleet, file = await lab.deploy("p -> a", flavor=Flavor.MARIADB), tmp_path / "fleet.toml"
+    # The leader waits for the greeting of the second seed, so it has not committed when it dies.
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.setblocking(False)
+        seeds = [fleet["p"].endpoint, f"127.0.0.1:{silent.getsockname()[1]}"]
+        table = {"seeds": seeds, "drill": "Monday 04:00 UTC", "policy": {"durability": "async"}}
+        file.write_text(write_fleet_file({"clusters": {"shop": table}}), encoding="utf-8")
+        async with Suite(fleet, tmp_path / "suite", seeds=()) as suite:
+            await suite.await_group_version()
+            leader = await suite.leader()
+
+            def run(node, *words):
+                return primacy(*words, "--nodes", str(node.node), within_s=120)
+
+            etag = json.loads((await run(leader, "apply", str(file), "--plan", "--output", "json")).out)["etag"]
+            request = fleet_pb2.ApplyFleetRequest(document=file.read_text(encoding="utf-8"), reason="test", etag=etag)
+            call = fleet_pb2_grpc.FleetServiceStub(leader.channel(Service.RECOVERY)).ApplyFleet(request)
+            with (await asyncio.get_running_loop().sock_accept(silent))[0]:
+                leader.kill()
+            call.cancel()
+            silent.close()
+
+            successor = await suite.leader(among=suite.running)
+
+            async def is_observed() -> bool:
+                return "observe" in (await run(successor, "status", fleet["p"].endpoint)).out
+
+            await eventually(is_observed, within=60)
+            assert not await successor.recoveries()
+            done = await run(successor, "apply", str(file), "--etag", etag, "--reason", "test")
+            assert done.code == 0, (done, suite.logs())
+            exported = tomllib.loads((await run(successor, "export")).out)
+            assert exported["clusters"] == {"shop": table | {"seeds": sorted(fleet.endpoints)}}
+            assert not await _waits_for_replicas(fleet)
+            assert not await is_observed()

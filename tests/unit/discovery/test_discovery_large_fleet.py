@@ -9,13 +9,15 @@ from typing import Any
 
 import pytest
 
+from lab.nodes.registry_items import registry_after, registry_of, site_item
+from services.discovery.app import DiscoveryApp
 from services.discovery.core.model import DirectoryEntry, ProbeLimits, ProbeResult, StoredTopology
 from services.discovery.core.scheduling.schedule import Pool
 from services.discovery.core.topology.feed import NumberedDelta
 from services.discovery.core.topology.topology import Topology
 from services.discovery.polling import LEAST_ROUTINE, MAX_DUE, MAX_ROUTINE
-from services.discovery.publisher import MAX_ALONG
-from services.discovery.watch import TURN_S
+from services.discovery.publisher import GATHER_S, MAX_ALONG
+from services.discovery.watch import MAX_ANNOTATED_AT_ONCE, TURN_S
 from services.shared.runtime.watching import Watcher
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -23,7 +25,15 @@ from services.shared.topology.reading import SuspicionCause
 from services.shared.topology.role import Role
 from tests.unit.discovery.core.topology.test_discovery_topology import topology_of
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, recorded, result, uuid
-from tests.unit.discovery.watched_fleet import ScriptedProber, VirtualLoop, Watched, run_virtually, settings_for
+from tests.unit.discovery.watched_fleet import (
+    LoopClock,
+    NoStore,
+    ScriptedProber,
+    VirtualLoop,
+    Watched,
+    run_virtually,
+    settings_for,
+)
 
 
 def clusters(count: int) -> list[Instance]:
@@ -161,5 +171,25 @@ def test_starved_node_answers_a_call_after_a_bounded_number_of_probes(count: int
                 for _ in range(20):  # The iterations that gRPC needs from a new call to its first message.
                     await asyncio.sleep(0)
                 assert len(watched.prober.asked) <= 3 * LEAST_ROUTINE
+
+    run_virtually(scenario())
+
+
+def test_new_sites_of_a_whole_fleet_are_sent_for_a_few_clusters_at_a_time() -> None:
+    async def scenario() -> None:
+        fleet = clusters(100)
+        app = DiscoveryApp(settings_for(*fleet), LoopClock(), NoStore(), StoredTopology())
+        running = asyncio.create_task(app.run(ScriptedProber(*fleet)))
+        await app.wait_ready()
+        await asyncio.sleep(5)
+        registry = registry_of(*(site_item(server.key, "east") for server in fleet))
+        app.apply_registry(registry)
+        app.apply_registry(registry_after(registry, site_item(fleet[-1].key, "west")))
+        assert app.instance(fleet[-1].key).data_center == "west", "a small change does not wait"
+        for turn in range(1, 5):
+            count = sum(app.instance(server.key).data_center == "east" for server in fleet if not server.channels)
+            assert count - turn * MAX_ANNOTATED_AT_ONCE in (0, 1)
+            await asyncio.sleep(GATHER_S * 1.01)
+        running.cancel()
 
     run_virtually(scenario())

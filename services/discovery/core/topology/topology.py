@@ -10,10 +10,11 @@ variable `stored` is a server's entry in `Topology.instances` before the update.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Final
 
 from services.discovery.core.clusters.classification import Annotations, Classification, Classifiers
@@ -123,6 +124,7 @@ class Topology:
             self._response_times[instance.key] = instance.reading.last_seen_time or _NEVER
             self._annotations.restore_labels(instance)
         # The servers whose data center comes from the store. It is discarded when the registry arrives.
+        self._unannotated: dict[str, None] = {}
         self._with_stored_site = {instance.key for instance in stored_topology.instances if instance.data_center}
         self.endpoints = Endpoints(self.instances, self.get_reporters)
         self._membership.assign_clusters(set(self.instances))
@@ -461,8 +463,11 @@ class Topology:
             (key,), now, changed_cluster_ids=[self._membership.get_cluster_id(key)] if len(cluster_names) > 1 else ()
         )
 
-    def apply_registry(self, registry: Registry, now: datetime) -> Delta:
-        """Apply the operators' new settings, such as downtimes and tags, to the affected servers."""
+    def apply_registry(self, registry: Registry, now: datetime, max_clusters: float = math.inf) -> Delta:
+        """Apply the operators' new settings, such as downtimes and tags, to the affected servers.
+
+        If they affect more than `max_clusters`, these are left to `annotate_next`, or to their next change.
+        """
         old_registry, self._annotations.registry = self._annotations.registry, registry
         self._next_registry_change = registry.next_change(now)
         self._failure_timeouts.clear()
@@ -471,6 +476,9 @@ class Topology:
         cluster_ids = self._membership.cluster_ids if FLEET in scopes else {scope.cluster_id for scope in scopes}
         affected_keys = {scope.instance for scope in scopes if scope.instance in self.instances}
         changed_cluster_ids = {*cluster_ids, *map(self._membership.get_cluster_id, affected_keys)}
+        if len(changed_cluster_ids) > max_clusters and not self._with_stored_site:
+            self._unannotated |= dict.fromkeys(sorted(changed_cluster_ids - {""}))
+            return Delta()
         if registry is not old_registry:
             for key in sorted(self._with_stored_site & self.instances.keys()):
                 self._annotations.drop_stored_site(key)
@@ -479,6 +487,18 @@ class Topology:
         return self._publish(
             affected_keys.union(*map(self.get_member_keys, cluster_ids)), now, changed_cluster_ids=changed_cluster_ids
         )
+
+    @property
+    def has_unannotated(self) -> bool:
+        return bool(self._unannotated)
+
+    def annotate_next(self, count: int, now: datetime) -> Delta:
+        """Apply the operators' settings to up to `count` of the clusters that `apply_registry` has left."""
+        cluster_ids = list(islice(self._unannotated, count))
+        for cluster_id in cluster_ids:
+            del self._unannotated[cluster_id]
+        keys = (key for cluster_id in cluster_ids for key in self.get_member_keys(cluster_id))
+        return self._publish(keys, now, changed_cluster_ids=cluster_ids)
 
     def get_vicinity(self, key: InstanceKey) -> frozenset[InstanceKey]:
         """Return the addresses of a server, its sources and its direct replicas, as far as they are monitored."""

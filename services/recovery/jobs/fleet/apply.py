@@ -2,7 +2,8 @@
 
 All changes are one entry of the log, which consensus refuses if a declaration has changed since the comparison. Only
 the discovery of new clusters precedes that entry, because their IDs follow from their servers. Until it is committed,
-those clusters are only observed: the file may forbid what the defaults would do. After a refusal they are forgotten.
+those clusters are only observed: the file may forbid what the defaults would do. The log tells all nodes so,
+because the leader may change. After a refusal the clusters are forgotten.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial
 from typing import Final
 
@@ -22,12 +24,12 @@ from services.recovery.controller.declarations.forgetting import Forgetting, Rel
 from services.recovery.controller.declarations.records import AGAIN_S, Records
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import PlanRefusal
-from services.recovery.jobs.fleet.declared import DeclaredFleet, digest
+from services.recovery.jobs.fleet.declared import DeclaredFleet
 from services.recovery.jobs.fleet.difference import Difference
 from services.recovery.jobs.fleet.impact import describe_difference, list_new_durabilities
-from services.recovery.ports import FindCluster, FleetStore
+from services.recovery.ports import FindCluster, FleetStore, JournalRefused, JournalUnavailable
 from services.shared.registry.fleet_file import FleetFile, KeyPath, locate_mistakes, parse_fleet_file
-from services.shared.registry.items import FLEET
+from services.shared.registry.items import DISCOVERING_POOL, FLEET
 from services.shared.registry.policy import Policy
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable, DomainError, FleetChanged, RecordChanged
@@ -39,6 +41,8 @@ log = logging.getLogger(__name__)
 _DISCOVERIES_AT_ONCE: Final = 16
 _ARRIVAL_S: Final = 15.0
 """Longest wait until this node has a change that another service has made."""
+_DISCOVERING: Final = timedelta(minutes=15)
+"""How long new clusters are only observed if the leader fails, and the file is not applied again."""
 _MAX_READ_CLUSTERS: Final = 20
 """Clusters whose servers are read to check a new durability."""
 
@@ -90,29 +94,41 @@ class FleetRequests:
             planned, impact = await self._records.repeating(partial(self._attempt, file, terms))
             if planned.undiscovered and not terms.validate_only:
                 impact = await self._apply_with_new_clusters(file, terms, planned)
-            return impact, _etag_of(planned)
+            if not terms.validate_only:
+                await self._end_discovering(terms)
+            return impact, planned.etag
 
     async def _apply_with_new_clusters(self, file: FleetFile, terms: Terms, planned: Difference) -> Impact:
         seed_ids: dict[InstanceKey, str] = {}
-        self._state.observe_clusters_but(frozenset(planned.fleet.names))
+        await self._records.repeating(partial(self._store.mark_discovering, terms.owner, _DISCOVERING))
+        await _until(lambda: self._state.settled_ids is not None)
+        if self._state.settled_ids is None:
+            raise DependencyUnavailable("consensus", "its changes do not reach this node")
         try:
             await self._discover(terms, planned.undiscovered, seed_ids)
-            if (await self._compare(file, terms)).awaits_records:
-                await _until(lambda: all(self._cluster_at(seed) in self._state.primaries for seed in seed_ids))
             return (await self._records.repeating(partial(self._attempt, file, terms, planned)))[1]
         except Exception:
             await self._forget(
                 {*seed_ids.values(), *map(self._cluster_at, seed_ids)} - {"", *planned.fleet.names}, terms
             )
+            if self._records.app.node.may_act:  # Otherwise they are not forgotten.
+                await self._end_discovering(terms)
             raise
-        finally:
-            self._state.observe_clusters_but(None)
+
+    async def _end_discovering(self, terms: Terms) -> None:
+        if DISCOVERING_POOL in self._state.registry.pools:
+            with suppress(JournalRefused, JournalUnavailable):  # It also expires.
+                await self._store.mark_discovering(terms.owner, None)
+                await _until(lambda: self._state.settled_ids is None)
 
     async def _attempt(
         self, file: FleetFile, terms: Terms, planned: Difference | None = None
     ) -> tuple[Difference, Impact]:
         """Check the file, and commit it if all of its clusters are known; `planned` is from before their discovery."""
         difference = await self._compare(file, terms)
+        if difference.unpublished and not terms.validate_only:  # This leader or a former one has just discovered them.
+            await _until(lambda: difference.unpublished <= self._state.primaries.keys())
+            difference = await self._compare(file, terms)
         if difference.changes and terms.etag and not _is_confirmed(difference, terms.etag, planned):
             raise FleetChanged
         if planned is not None and difference.undiscovered:
@@ -124,6 +140,7 @@ class FleetRequests:
         await self._give_way()
         await self._write(difference, terms, validate_only=not is_final)
         await _refuse_mistakes(terms, difference.mistakes)
+        await self._give_way()
         return difference, await in_thread(describe_difference, difference, (planned or difference).undiscovered)
 
     async def _give_way(self) -> None:
@@ -139,6 +156,7 @@ class FleetRequests:
         return fleet
 
     async def _compare(self, file: FleetFile, terms: Terms) -> Difference:
+        await self._give_way()
         fleet = await self._records.repeating(self._read_fleet)
         return await in_thread(partial(Difference, fleet, file, terms.owner, prune=terms.prune, force=terms.force))
 
@@ -228,19 +246,11 @@ class FleetRequests:
         await asyncio.gather(*map(forget, sorted(cluster_ids)))
 
 
-def _list_changes(difference: Difference) -> list[tuple[str, ...]]:
-    return [(change.scope, change.name, change.before, change.after) for change in difference.changes]
-
-
-def _etag_of(difference: Difference) -> str:
-    return f"{difference.fleet.etag}-{digest(_list_changes(difference))}"
-
-
 def _is_confirmed(difference: Difference, etag: str, planned: Difference | None) -> bool:
     """Return whether the etag of an export or a plan covers a difference. Discovery may make changes unnecessary."""
     if planned is None or etag == difference.fleet.etag:
-        return etag in (difference.fleet.etag, _etag_of(difference))
-    return difference.fleet.etag == planned.fleet.etag and {*_list_changes(difference)} <= {*_list_changes(planned)}
+        return etag in (difference.fleet.etag, difference.etag)
+    return difference.fleet.etag == planned.fleet.etag and difference.listed <= planned.listed
 
 
 async def _refuse_mistakes(terms: Terms, mistakes: Sequence[tuple[KeyPath, str]]) -> None:

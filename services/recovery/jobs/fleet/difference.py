@@ -5,7 +5,8 @@ from __future__ import annotations
 import unicodedata
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Any
+from functools import cached_property
+from typing import Any, Final
 from uuid import NAMESPACE_URL, uuid5
 
 from primacy.advice.v1.impact_pb2 import ValueChange
@@ -16,7 +17,7 @@ from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.planned_work import Drill
 from services.recovery.core.model.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.core.rules.decision.standby_declarations import declare_attached_standbys
-from services.recovery.jobs.fleet.declared import DeclaredFleet, drill_of, values_in
+from services.recovery.jobs.fleet.declared import DeclaredFleet, digest, drill_of, values_in
 from services.shared.registry.fleet_file import ClusterTable, FleetFile, KeyPath, ServerTable, file_value, path_text
 from services.shared.registry.items import FLEET, Scope, expires, why_site_is_misspelt
 from services.shared.registry.policy import LossRule, stored_policy
@@ -26,6 +27,7 @@ from services.shared.topology.instance import endpoint_in, why_invalid_alias
 from services.shared.topology.key import InstanceKey
 
 Values = Mapping[str, Any]
+_NOT_SET: Final = "not set"
 
 
 class Difference:
@@ -36,7 +38,8 @@ class Difference:
         updates: The changes of standbys and drills, by cluster ID.
         cluster_keys: The key in the file of each cluster that it has, by ID. One that is not discovered has a stand-in.
         undiscovered: The seeds of each such cluster, by its key.
-        awaits_records: A mistake would end if the primary of a cluster were published.
+        unpublished: The IDs of the clusters whose mistake would end if their primary were published.
+        labelled: The names that need no write, because a label gives them; before a discovery they are changes.
         kept: Number of values that only `prune` would remove.
     """
 
@@ -45,12 +48,13 @@ class Difference:
         self.items: list[tuple[DeclaredItem, KeyPath]] = []
         self.updates: dict[str, RecordUpdate] = {}
         self.changes: list[ValueChange] = []
+        self.labelled: list[ValueChange] = []
         self.warnings: list[str] = []
         self.mistakes: list[tuple[KeyPath, str]] = []
         self.cluster_keys: dict[str, str] = {}
         self.undiscovered: dict[str, tuple[InstanceKey, ...]] = {}
         self._stand_ins: dict[InstanceKey, str] = {}
-        self.awaits_records, self.kept = False, 0
+        self.unpublished, self.kept = set[str](), 0
         self._compare_settings(file.settings)
         self._compare_policy(("policy",), FLEET, file.policy.given())
         self._compare_clusters(file.clusters)
@@ -59,6 +63,15 @@ class Difference:
             self._check_sites()
         if self.changes and not file.model_fields_set and not force:  # As after `export > FILE` has failed.
             self.mistakes.append((("document",), "is empty, so everything would be removed; --force does that"))
+
+    @property
+    def listed(self) -> set[tuple[str, ...]]:
+        """What a plan is confirmed for. It is the same before and after the discovery of the file's clusters."""
+        return {(change.scope, change.name, change.before, change.after) for change in (*self.changes, *self.labelled)}
+
+    @cached_property
+    def etag(self) -> str:
+        return f"{self.fleet.etag}-{digest(sorted(self.listed))}"
 
     def _compare(self, path: KeyPath, before: Values, declared: Values, *, is_temporary: bool = False) -> Values | None:
         """Note the changes in the table at `path`, and return its resulting values; None = it stays as it is."""
@@ -161,8 +174,11 @@ class Difference:
         former = self.fleet.names.get(cluster_id, "")
         present = former if _composed(former) == _composed(present) else present
         is_from_label = stored is None and former == present and not table.domain
-        if cluster_id in self.cluster_keys and endpoint_in(present) is None and not is_from_label:
-            declared["name"] = present
+        if cluster_id in self.cluster_keys and endpoint_in(present) is None:
+            if is_from_label:
+                self.labelled.append(ValueChange(scope=path_text(path), name="name", before=_NOT_SET, after=path[1]))
+            else:
+                declared["name"] = present
         after = self._compare_item(path, stored, declared, build)
         if after is not None and former and former != after.get("name"):
             self.warnings.append(f"Applications, routers and roles that use the name {former} lose this cluster")
@@ -198,7 +214,7 @@ class Difference:
         if (drill is None and not added) or path[1] in self.undiscovered:
             return
         if record is None:
-            self.awaits_records = True
+            self.unpublished.add(cluster_id)
             problem = "needs a published primary: one writable server with a running replica"
             self.mistakes.append(((*path, "standbys" if added else "drill"), problem))
             return
@@ -280,7 +296,7 @@ def _setting(values: Values) -> pb.RegistryItem:
 def _text(name: str, value: object) -> str:
     match shown := file_value(name, value):
         case None:
-            return "not set"
+            return _NOT_SET
         case bool():
             return str(shown).lower()
         case list():

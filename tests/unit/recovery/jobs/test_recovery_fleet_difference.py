@@ -6,17 +6,19 @@ import tomllib
 import unicodedata
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
 import pytest
 from primacy.consensus.v1 import registry_pb2 as pb
 
+from lab.nodes.registry_items import pool_item, registry_of
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.jobs.fleet.declared import DeclaredFleet
 from services.recovery.jobs.fleet.difference import Difference
 from services.recovery.jobs.fleet.impact import describe_difference
 from services.shared.registry.fleet_file import parse_fleet_file
-from services.shared.registry.items import Registry
+from services.shared.registry.items import DISCOVERING_POOL, Registry
 from services.shared.registry.policy import Mode, stored_policy
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 from tests.support.recovery.topologies import CLUSTER, READ, key, primary, record_of, replica, uuid
@@ -193,8 +195,22 @@ def test_a_name_with_decomposed_letters_is_the_same_name() -> None:
 
 def test_only_new_clusters_are_observed_until_their_policies_are_committed() -> None:
     state = NodeState()
-    policies = Policies(state)
-    state.observe_clusters_but(frozenset({CLUSTER}))
+    policies, discovering = Policies(state), partial(registry_of, pool_item(DISCOVERING_POOL, ()))
+    state.change_registry(discovering(), complete=True)
+    assert policies.policy(CLUSTER).mode is Mode.ACT, "a node that starts meanwhile"
+    state.synced |= {"topology", "findings", "records"}
+    state.change_primaries(new_fleet().records.values(), first=True)
+    state.change_registry(discovering(), complete=True)
     assert [policies.policy(cluster_id).mode for cluster_id in (CLUSTER, OTHER)] == [Mode.ACT, Mode.OBSERVE]
-    state.observe_clusters_but(None)
+    state.change_registry(Registry(), complete=True)
     assert policies.policy(OTHER).mode is Mode.ACT
+
+
+@pytest.mark.parametrize("label", ["m:3306", "mail", "other"])
+def test_the_etag_of_a_plan_outlasts_the_discovery_of_its_clusters(label) -> None:
+    document, fleet = '[clusters.mail]\nseeds = "m"\npolicy.mode = "observe"', new_fleet(label=label)
+    known = {name: server for name, server in fleet.snapshot.instances.items() if name != key("m")}
+    before = replace(fleet, snapshot=TopologySnapshot(1, None, {CLUSTER: fleet.snapshot.clusters[CLUSTER]}, known))
+    assert compare(before, document).undiscovered
+    assert compare(before, document).etag == compare(fleet, document).etag
+    assert compare(before, document.replace("mail", "post")).etag != compare(fleet, document).etag

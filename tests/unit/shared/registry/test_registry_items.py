@@ -99,3 +99,11 @@ def test_new_stream_begins_without_the_items_of_the_one_before() -> None:
     assert known.policy_revision == 3
     assert known.after(pb.WatchRegistryResponse()).recoveries_off is not None
     assert known.after(pb.WatchRegistryResponse(), first=True).recoveries_off is None
+
+
+def test_rules_that_discovery_has_applied_need_no_copy_of_the_topology() -> None:
+    server = Instance(InstanceKey("db1", 3306), promotion_rule=PromotionRule.MUST)
+    snapshot = TopologySnapshot(instances={server.key: server})
+    assert registry_of(rule_item(server.key, PromotionRule.MUST)).over(snapshot, NOW) is snapshot
+    annotated = registry_of(rule_item(server.key, PromotionRule.MUST_NOT)).over(snapshot, NOW)
+    assert [member.promotion_rule for member in annotated.members("")] == [PromotionRule.MUST_NOT]
