@@ -19,8 +19,8 @@ processes of `primacy up`, itself included.
 There are `RUNS` failovers for each `DURABILITY`, by default with no policy. The killed primary rejoins.
 With `CORES=0.5`, as root, the nodes and servers share a quota of that many cores from ten seconds before each failover.
 
-Memory grows until the journal has its 1,000 recoveries; `NODES=1 RUNS=0 SWITCHOVERS=2000` goes beyond that. Three
-further clusters share these switchovers, because one cluster would take most of an hour.
+Memory grows until the journal has its 1,000 recoveries and the Raft log its 4 MiB.
+`NODES=1 RUNS=0 SWITCHOVERS=1600` goes beyond both.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ import signal
 import tempfile
 import time
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -42,7 +42,6 @@ import grpc
 import psutil
 import pymysql
 from primacy.consensus.v1 import consensus_pb2, registry_pb2
-from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 
 from benchmarks.checkouts import checkouts
@@ -65,7 +64,6 @@ _POLL_S: Final = 0.1
 _WARM_WRITES: Final = 100
 _MEMORY_EVERY: Final = 10
 _MEMORY_SAMPLES: Final = 16
-_FURTHER_CLUSTERS: Final = 3
 _STARVED_S: Final = 10.0
 
 _Figures = defaultdict[tuple[str, str], list[float]]
@@ -272,30 +270,19 @@ async def _fail_over(nodes: _Nodes, fleet: Fleet, primary: LabInstance) -> tuple
 async def _switch_over_repeatedly(
     nodes: _Nodes, fleet: Fleet, primary: LabInstance
 ) -> AsyncIterator[tuple[str, float]]:
-    """Let servers take turns as the primary `SWITCHOVERS` times in all; yield the memory of the nodes now and then."""
+    """Let two servers take turns as the primary `SWITCHOVERS` times; yield the memory of the nodes now and then."""
     if not (total := int(os.environ.get("SWITCHOVERS") or "0")):
         return
     await nodes.set_durability("async")  # It takes a second to end the wait of a semi-synchronous primary.
     for server in fleet:
         await server.start("--super-read-only=ON")
     await nodes.healthy()
-    node, target = nodes.nodes[0], next(server for server in fleet if server is not primary)
-    turns = [itertools.cycle((target, primary))]
-
-    async def switch_over(targets: Iterator[LabInstance], numbers: Iterator[int]) -> None:
-        for _ in numbers:
-            await _switch_over(node, next(targets))
-
-    async with Lab() as lab:
-        for _ in range(_FURTHER_CLUSTERS):
-            further = await lab.deploy("p -> r1 r2")
-            await node.discovery.Discover(discovery_pb2.DiscoverRequest(instance=further.primary.endpoint))
-            turns.append(itertools.cycle((further["r1"], further.primary)))
-        step = max(1, total // _MEMORY_SAMPLES)
-        for count in range(step, total + 1, step):
-            numbers = iter(range(step))
-            await asyncio.gather(*(switch_over(targets, numbers) for targets in turns))
-            yield f"pss_mb_after_{count}_switchovers", nodes.pss_mb()
+    target = next(server for server in fleet if server is not primary)
+    for number in range(1, total + 1):
+        await _switch_over(nodes.nodes[0], target)
+        primary, target = target, primary
+        if number % max(1, total // _MEMORY_SAMPLES) == 0:
+            yield f"pss_mb_after_{number}_switchovers", nodes.pss_mb()
 
 
 async def _switch_over(node: SuiteNode, target: LabInstance) -> None:
@@ -307,7 +294,7 @@ async def _switch_over(node: SuiteNode, target: LabInstance) -> None:
     )
     recovery = started.recovery
     while not recovery.HasField("end_time"):
-        await asyncio.sleep(_POLL_S)
+        await asyncio.sleep(_POLL_S / 2)
         query = recovery_pb2.GetRecoveryRequest(recovery_id=recovery.recovery_id)
         recovery = (await node.recovery.GetRecovery(query, timeout=_PATIENCE_S)).recovery
     assert recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED, recovery.error
