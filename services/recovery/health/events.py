@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from functools import cache, partial
+from functools import partial
 from typing import Final, NamedTuple, NoReturn, Self
 
 from primacy.recovery.v1 import event_pb2 as pb
@@ -77,13 +77,21 @@ class _Position(NamedTuple):
         return is_later_in_log or self.time_us > token.time_us  # A restored group repeats log indexes.
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Entry:
-    """An event. Most are never read, and the sentences about a recovery take time, so `render` makes them."""
+    """An event, or the function that makes it: its sentences take time, for which a failover must not wait.
+
+    That function holds a whole recovery or record, which takes twenty times the memory of the encoded event.
+    """
 
     cluster_id: str
     position: _Position
-    render: Callable[[], pb.Event]
+    event: bytes | Callable[[], pb.Event]
+
+    def render(self) -> bytes:
+        if not isinstance(self.event, bytes):
+            self.event = self.event().SerializeToString()
+        return self.event
 
 
 class EventLog:
@@ -101,6 +109,7 @@ class EventLog:
         self._max_events = max_events
         self._head = _Position(boottime_ns(), 0, 0, 0, 0)
         self._entries: deque[_Entry] = deque()
+        self._unrendered: deque[_Entry] = deque(maxlen=max_events)
         self._dropped: dict[str, _Position] = {}
         """By cluster ID, a position that is not before any event that has left `_entries`."""
         self._journal_horizon = 0
@@ -134,6 +143,7 @@ class EventLog:
         stored = (*self._find_recoveries(), *self._find_primaries()) if counts != self._counts else ()
         added = sorted((*stored, *self._find_health_changes()), key=lambda entry: entry.position.time_us)
         self._entries += added
+        self._unrendered += added
         while len(self._entries) > self._max_events:
             entry = self._entries.popleft()
             earlier = self._dropped.get(entry.cluster_id, entry.position)
@@ -145,6 +155,9 @@ class EventLog:
             self._refusal = None
         else:
             self.end_watches(NoLeader())
+        if self._unrendered and not state.is_failing_over(utc_now()):
+            for _ in range(min(len(self._unrendered), _RENDERED_AT_ONCE)):
+                self._unrendered.popleft().render()
 
     def end_watches(self, error: DomainError) -> None:
         """End all streams with an error, and refuse new ones until the next update."""
@@ -183,7 +196,7 @@ class EventLog:
         response = pb.WatchEventsResponse(resume_token=str(head), revision=head.revision, cluster_id=cluster_id)
         for entry in entries:
             if cluster_id in (_ALL, entry.cluster_id):
-                response.events.append(entry.render())
+                response.events.add().ParseFromString(entry.render())
                 if not len(response.events) % _RENDERED_AT_ONCE:
                     await asyncio.sleep(0)
         return response
@@ -200,7 +213,7 @@ class EventLog:
             if not record.open and known.get(recovery_id, True):
                 times[pb.Event.KIND_RECOVERY_ENDED] = recovery.end_time or record.close_time or utc_now()
             for kind, time in times.items():
-                render = cache(partial(_describe_recovery, recovery, kind, time))
+                render = partial(_describe_recovery, recovery, kind, time)
                 yield _Entry(recovery.cluster_id, self._position(time, record.log_index), render)
 
     def _find_primaries(self) -> Iterator[_Entry]:
@@ -237,11 +250,7 @@ class EventLog:
                     summary=format_present(health),
                     verdict=health.verdict,
                 )
-                yield _Entry(cluster_id, self._position(now), partial(_identity, event))
-
-
-def _identity(event: pb.Event) -> pb.Event:
-    return event
+                yield _Entry(cluster_id, self._position(now), event.SerializeToString())
 
 
 def _describe_recovery(recovery: Recovery, kind: pb.Event.Kind.ValueType, time: datetime) -> pb.Event:

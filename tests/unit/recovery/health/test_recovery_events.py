@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from dataclasses import replace
 from datetime import timedelta
 
@@ -100,3 +101,14 @@ async def test_token_expires_only_with_events_of_its_cluster() -> None:
         await node.record(f"own{index}", index)
     with pytest.raises(EventsExpired):
         await node.first(token)
+
+
+async def test_events_do_not_keep_the_recoveries_that_the_journal_has_deleted() -> None:
+    node = Node()
+    await node.log.update()
+    token = (await node.first()).resume_token
+    await node.record("deleted-soon", 5)
+    node.state.remove_records(["deleted-soon"])
+    await node.log.update()
+    assert not [kept for kept in gc.get_objects() if type(kept) is Recovery and kept.recovery_id == "deleted-soon"]
+    assert await node.ids_since(token) == ["deleted-soon/started", "deleted-soon/ended"]
