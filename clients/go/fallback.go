@@ -11,6 +11,7 @@ package primacy
 // docs/reference/clients.md has the rules. The queries need no privilege.
 
 import (
+	"cmp"
 	"context"
 	"database/sql/driver"
 	"errors"
@@ -26,10 +27,15 @@ const (
 	showVariables = "SHOW GLOBAL VARIABLES WHERE Variable_name IN" +
 		" ('read_only', 'hostname', 'port', 'server_id', 'server_uuid')"
 	showStatus = "SHOW GLOBAL STATUS WHERE Variable_name IN" +
-		" ('Uptime', 'wsrep_ready', 'Slaves_running', 'Rpl_semi_sync_replica_status', 'Rpl_semi_sync_slave_status')"
+		" ('Uptime', 'wsrep_ready', 'Slaves_running', 'Rpl_semi_sync_replica_status', 'Rpl_semi_sync_slave_status'," +
+		" 'Slaves_connected', 'Slave_connections', 'Rpl_semi_sync_source_clients', 'Rpl_semi_sync_master_clients')"
+	mysqlGTIDs    = "SELECT @@GLOBAL.gtid_executed, @@GLOBAL.gtid_executed"
+	mariadbGTIDs  = "SELECT CONCAT(@@gtid_binlog_state, ',', @@gtid_slave_pos), @@gtid_slave_pos"
 	mysqlOrigin   = "SELECT variable_source FROM performance_schema.variables_info WHERE variable_name = 'read_only'"
 	mariadbOrigin = "SELECT global_value_origin FROM information_schema.system_variables WHERE variable_name = 'read_only'"
 	ifWritable    = "SELECT 1 FROM DUAL WHERE CONCAT(@@read_only) IN ('0', 'OFF')"
+
+	hasRestarted = "it has restarted, and another server may have been promoted meanwhile"
 )
 
 // origin says what has set read_only.
@@ -56,12 +62,47 @@ type reading struct {
 	// replicates is also false if it is unknown: MySQL shows it only for a semi-synchronous replica.
 	replicates bool
 	isGalera   bool
+	// isAlone is set if it shows that no replica is connected. MySQL counts only semi-synchronous ones.
+	isAlone bool
+	// hadNoReplica is set if none has connected since its start. Only MariaDB shows that.
+	hadNoReplica bool
+	gtids        string
+	// replicatedGTIDs include its own on MySQL; MariaDB has only the last.
+	replicatedGTIDs string
 	// err is why the server has not responded. All other fields but endpoint are then zero.
 	err error
 }
 
 func (r reading) hasRunSince(moment time.Time) bool {
 	return r.err == nil && r.uptime+time.Second >= r.time.Sub(moment) // The server counts whole seconds.
+}
+
+// isAheadOf reports whether it has replicated a transaction that another server lacks.
+func (r reading) isAheadOf(other reading) bool {
+	known := lastNumbersOf(other.gtids)
+	for server, number := range lastNumbersOf(r.replicatedGTIDs) {
+		if server != r.serverUUID && number > known[server] {
+			return true
+		}
+	}
+	return false
+}
+
+// lastNumbersOf returns the highest number of each server, in "uuid:1-5:tag:7,…" or "domain-server-number,…".
+func lastNumbersOf(gtids string) map[string]uint64 {
+	last := map[string]uint64{}
+	for _, part := range strings.Fields(strings.ReplaceAll(gtids, ",", " ")) {
+		server, numbers, isMySQL := strings.Cut(part, ":")
+		if end := strings.LastIndex(part, "-"); !isMySQL && end >= 0 {
+			server, numbers = part[:end], part[end+1:]
+		}
+		for _, text := range strings.Split(strings.ReplaceAll(numbers, "-", ":"), ":") {
+			if number, err := strconv.ParseUint(text, 10, 64); err == nil {
+				last[server] = max(last[server], number)
+			}
+		}
+	}
+	return last
 }
 
 // lastPrimary is the server that was last known to be the primary, at a time.
@@ -124,7 +165,7 @@ func choosePrimary(last *lastPrimary, readings []reading) (*lastPrimary, error) 
 		return nil, fmt.Errorf("several servers are writable: %s", strings.Join(names, ", "))
 	}
 	server := writable[0]
-	if problem := whyNotPrimary(server, last, readings); problem != "" {
+	if problem := cmp.Or(whyNotPrimary(server, last, readings), whyAbandoned(server, last, readings)); problem != "" {
 		return nil, fmt.Errorf("only %s is writable, but %s", server.endpoint, problem)
 	}
 	chosen := &lastPrimary{endpoint: server.endpoint, time: server.time, members: members}
@@ -139,8 +180,13 @@ func choosePrimary(last *lastPrimary, readings []reading) (*lastPrimary, error) 
 
 func whyNotPrimary(server reading, last *lastPrimary, readings []reading) string {
 	if last == nil {
-		if server.replicates && server.origin != originStatement {
+		switch {
+		case server.origin == originStatement:
+			return ""
+		case server.replicates:
 			return "it is a replica"
+		case server.hadNoReplica && !server.isGalera:
+			return whyUnsure(server, server.time.Add(-server.uptime), readings)
 		}
 		return ""
 	}
@@ -159,13 +205,35 @@ func whyNotPrimary(server reading, last *lastPrimary, readings []reading) string
 	case !isLast:
 		return "it has not been promoted"
 	}
-	// A server that was promoted meanwhile would be writable, unless it has restarted too.
-	others := slices.DeleteFunc(slices.Clone(readings), func(other reading) bool { return other.identity == server.identity })
-	mayHide := func(other reading) bool { return !other.hasRunSince(last.time) }
-	if len(others)+len(last.members) > 0 && !slices.ContainsFunc(others, mayHide) {
+	isOther := func(other reading) bool { return other.identity != server.identity }
+	if len(last.members) == 0 && !slices.ContainsFunc(readings, isOther) {
+		return hasRestarted
+	}
+	return whyUnsure(server, last.time, readings)
+}
+
+// whyUnsure relies on this: a server that was promoted after a moment would be writable, unless it has restarted too.
+func whyUnsure(restarted reading, moment time.Time, readings []reading) string {
+	for _, other := range readings {
+		if other.identity != restarted.identity && !other.hasRunSince(moment) {
+			return hasRestarted
+		}
+	}
+	return ""
+}
+
+// whyAbandoned asks the former replicas, because a primary that was cut off from a failover has no trace of it.
+func whyAbandoned(server reading, last *lastPrimary, readings []reading) string {
+	if !server.isAlone || server.isGalera {
 		return ""
 	}
-	return "it has restarted, and another server may have been promoted meanwhile"
+	for _, other := range readings {
+		wasReplica := last == nil || !slices.Contains(last.replaced, other.endpoint)
+		if wasReplica && other.replicates && other.isAheadOf(server) {
+			return fmt.Sprintf("it has no replica, and %s follows another primary", other.endpoint)
+		}
+	}
+	return ""
 }
 
 func readServer(ctx context.Context, endpoint string, connection driver.QueryerContext) reading {
@@ -194,11 +262,18 @@ func readServer(ctx context.Context, endpoint string, connection driver.QueryerC
 		replicates: isOn("slaves_running") || isOn("rpl_semi_sync_replica_status") || isOn("rpl_semi_sync_slave_status"),
 		isGalera:   isOn("wsrep_ready"),
 	}
-	query := mysqlOrigin
+	counts := []string{"slaves_connected", "rpl_semi_sync_source_clients", "rpl_semi_sync_master_clients"}
+	isZero := func(name string) bool { return values[name] == "0" }
+	server.isAlone = slices.ContainsFunc(counts, isZero) && !slices.ContainsFunc(counts, isOn)
+	server.hadNoReplica = server.isAlone && isZero("slave_connections")
+	gtidQuery, originQuery := mysqlGTIDs, mysqlOrigin
 	if server.serverUUID == "" {
-		query = mariadbOrigin
+		gtidQuery, originQuery = mariadbGTIDs, mariadbOrigin
 	}
-	if rows, _ := queryRows(ctx, connection, query); len(rows) > 0 { // MySQL 5.7 lacks the table.
+	if rows, _ := queryRows(ctx, connection, gtidQuery); len(rows) > 0 {
+		server.gtids, server.replicatedGTIDs = rows[0][0], rows[0][1]
+	}
+	if rows, _ := queryRows(ctx, connection, originQuery); len(rows) > 0 { // MySQL 5.7 lacks the table.
 		server.origin = originStart
 		if rows[0][0] == "DYNAMIC" || rows[0][0] == "SQL" {
 			server.origin = originStatement

@@ -20,9 +20,9 @@ func TestChoosePrimary(t *testing.T) {
 			Closed            bool
 		}
 		Readings []struct {
-			Endpoint, Identity, UUID, Origin     string
-			Silent, Writable, Replicates, Galera bool
-			Uptime                               time.Duration
+			Endpoint, Identity, UUID, Origin, Replicas, GTIDs string
+			Silent, Writable, Replicates, Galera              bool
+			Uptime                                            time.Duration
 		}
 	}
 	data, err := os.ReadFile("../testdata/fallback.json")
@@ -43,15 +43,19 @@ func TestChoosePrimary(t *testing.T) {
 					continue
 				}
 				readings = append(readings, reading{
-					endpoint:   server.Endpoint,
-					identity:   cmp.Or(server.Identity, server.Endpoint),
-					isWritable: server.Writable,
-					time:       now,
-					uptime:     cmp.Or(server.Uptime, 1000) * time.Second,
-					serverUUID: server.UUID,
-					origin:     origins[server.Origin],
-					replicates: server.Replicates,
-					isGalera:   server.Galera,
+					endpoint:        server.Endpoint,
+					identity:        cmp.Or(server.Identity, server.Endpoint),
+					isWritable:      server.Writable,
+					time:            now,
+					uptime:          cmp.Or(server.Uptime, 1000) * time.Second,
+					serverUUID:      server.UUID,
+					origin:          origins[server.Origin],
+					replicates:      server.Replicates,
+					isGalera:        server.Galera,
+					isAlone:         server.Replicas != "",
+					hadNoReplica:    server.Replicas == "never",
+					gtids:           server.GTIDs,
+					replicatedGTIDs: server.GTIDs,
 				})
 			}
 			chosen, err := choosePrimary(last, readings)

@@ -17,9 +17,10 @@ from primacy.recovery.v1.replica_pb2 import GetReplicasRequest
 from primacy.recovery.v1.replica_pb2_grpc import ReplicaServiceStub
 
 from lab import Flavor
+from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority
-from lab.nodes.outcome import assert_failed_over, ended_recovery
+from lab.nodes.outcome import assert_failed_over, ended_recovery, is_strict_in_force
 from lab.nodes.suite import Suite
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.settings import ServiceSettings
@@ -89,9 +90,56 @@ async def test_failover_and_a_start_without_nodes_that_has_missed_it(lab, librar
         await applications.fail("another server may have been promoted")
     assert await rows_of(old) == before
 
-    await old.execute("SET GLOBAL read_only = OFF")  # How a person decides, although the value stays the same.
+    # How a person decides, although the value stays the same.
+    await next(server for server in fleet if server not in (old, new)).execute("STOP REPLICA")
+    await old.execute("SET GLOBAL read_only = OFF")
     async with libraries.started(fleet, nodes) as applications:
         await applications.reach(old)
+
+
+@pytest.mark.mysql
+@pytest.mark.parametrize("flavor", Flavor)
+async def test_replaced_primary_acknowledges_no_write_while_its_successor_is_silent(lab, libraries, tmp_path, flavor):
+    fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
+    old = fleet.primary
+    if flavor is Flavor.MYSQL:
+        await old.execute(*rebuild_grants(fleet.credentials))
+
+    async def counts(name, number):
+        rows = await old.query("SHOW GLOBAL STATUS LIKE %s", (f"Rpl_semi_sync_%_{name}",))
+        return [int(row["Value"]) for row in rows] == [number]
+
+    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=NAMED) as suite:
+        await suite.settled(fleet)
+        await eventually(partial(is_strict_in_force, suite.node(1)), within=90, message=suite.logs)
+        await suite.caught_up()
+        nodes = ports_of(suite)
+        await libraries.remember(fleet, nodes, old)
+        missed = {file: file.read_bytes() for file in libraries.cache_files()}
+        old.stop()
+        await ended_recovery(suite, old, within=90)
+        new = await assert_failed_over(suite, fleet, old)
+        async with libraries.started(fleet, nodes) as applications:
+            await applications.reach(new)
+
+    (third,) = (server for server in fleet if server not in (old, new))
+    await eventually(partial(rows_of, third), within=60)
+    await new.shutdown()
+    old.resume()
+    await eventually(partial(counts, "clients", 0), within=60)
+    for file, content in missed.items():
+        file.write_bytes(content)
+    for cluster in ("shop", "uncached"):
+        async with libraries.started(fleet, nodes, fallback=fleet, wait_s=REFUSING_S, cluster=cluster) as applications:
+            await applications.fail(f"{third.endpoint} follows another primary", "select")
+
+    await third.shutdown()  # Now it looks like a primary whose replicas have died, and only semi-sync protects.
+    async with libraries.started(fleet, nodes) as applications:
+        await applications.reach(old, "select")
+        writes = asyncio.create_task(applications.call("write"))
+        await eventually(partial(counts, "wait_sessions", 1), within=60)
+        old.kill()
+        assert all("error" in reply for reply in (await writes).values())
 
 
 @pytest.mark.mariadb

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+from functools import partial
 
 import pytest
 
@@ -56,6 +57,26 @@ async def test_replica_that_starts_writable_gets_no_writes(fleet, libraries, nod
         await applications.fail("it has not been promoted")
     async with libraries.started(fleet, nodes, fallback=fleet, wait_s=REFUSING_S, cluster="uncached") as applications:
         await applications.fail("it is a replica")
+
+
+async def test_first_start_tells_a_restarted_primary_from_one_whose_replica_has_died(fleet, libraries, node):
+    """MariaDB forgets `read_only` and semi-sync at a restart, and the silent server may have been promoted."""
+    node.is_failing, nodes, primary, replica = True, [node.endpoint], fleet.primary, fleet["r1"]
+
+    async def has_replicas(count):
+        return await primary.status("Slaves_connected") == str(count)
+
+    await asyncio.gather(primary.shutdown(), replica.shutdown())
+    await primary.start("--read-only=OFF")
+    async with libraries.started(fleet, nodes, fallback=fleet, wait_s=REFUSING_S) as applications:
+        await applications.fail("another server may have been promoted")
+
+    await replica.start("--skip-slave-start=OFF")
+    await eventually(partial(has_replicas, 1), within=60)
+    await replica.shutdown()
+    await eventually(partial(has_replicas, 0), within=60)
+    async with libraries.started(fleet, nodes, fallback=fleet) as applications:
+        await applications.reach(primary)
 
 
 async def test_running_application_follows_a_switchover_by_hand_and_then_the_nodes(fleet, libraries, node):

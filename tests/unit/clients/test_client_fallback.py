@@ -1,7 +1,8 @@
 """Which server a client uses while no node responds. The Go client runs the same cases.
 
 In each case, the last primary is db1, as of 100 s ago. Unless a reading says otherwise, its server is read-only, and
-has run for 1,000 s with the `read_only` of its start. `expected` is an endpoint, or some words of the refusal.
+has run for 1,000 s with the `read_only` of its start. `replicas` says that it has `none` now, or has `never` had one.
+`expected` is an endpoint, or some words of the refusal.
 """
 
 from __future__ import annotations
@@ -26,6 +27,10 @@ def reading_of(server):
         was_opened={"start": False, "statement": True, "unknown": None}[server.get("origin", "start")],
         replicates=server.get("replicates", False),
         is_galera=server.get("galera", False),
+        is_alone="replicas" in server,
+        had_no_replica=server.get("replicas") == "never",
+        gtids=server.get("gtids", ""),
+        replicated_gtids=server.get("gtids", ""),
     )
 
 

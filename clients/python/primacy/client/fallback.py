@@ -13,6 +13,7 @@ The last answer may have missed a failover, and a server that is writable need n
 from __future__ import annotations
 
 import contextlib
+import re
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -25,13 +26,17 @@ _VARIABLES: Final = (
 )
 _STATUS: Final = (
     "SHOW GLOBAL STATUS WHERE Variable_name IN"
-    " ('Uptime', 'wsrep_ready', 'Slaves_running', 'Rpl_semi_sync_replica_status', 'Rpl_semi_sync_slave_status')"
+    " ('Uptime', 'wsrep_ready', 'Slaves_running', 'Rpl_semi_sync_replica_status', 'Rpl_semi_sync_slave_status',"
+    " 'Slaves_connected', 'Slave_connections', 'Rpl_semi_sync_source_clients', 'Rpl_semi_sync_master_clients')"
 )
 _MYSQL_ORIGIN: Final = "SELECT variable_source FROM performance_schema.variables_info WHERE variable_name = 'read_only'"
 _MARIADB_ORIGIN: Final = (
     "SELECT global_value_origin FROM information_schema.system_variables WHERE variable_name = 'read_only'"
 )
+_MYSQL_GTIDS: Final = "SELECT @@GLOBAL.gtid_executed, @@GLOBAL.gtid_executed AS replicated"
+_MARIADB_GTIDS: Final = "SELECT CONCAT(@@gtid_binlog_state, ',', @@gtid_slave_pos), @@gtid_slave_pos"
 _IF_WRITABLE: Final = "SELECT 1 FROM DUAL WHERE CONCAT(@@read_only) IN ('0', 'OFF')"
+_RESTARTED: Final = "it has restarted, and another server may have been promoted meanwhile"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +49,10 @@ class Reading:
         server_uuid: Empty on MariaDB.
         was_opened: A statement has set `read_only` since its start, as a promotion does. None = unknown.
         replicates: False also means unknown: MySQL shows it only for a semi-synchronous replica.
+        is_alone: It shows that no replica is connected. MySQL counts only semi-synchronous ones.
+        had_no_replica: None has connected since its start. Only MariaDB shows that.
+        gtids: Its transactions.
+        replicated_gtids: Those that it has replicated. On MySQL, they include its own; MariaDB has only the last.
     """
 
     identity: str
@@ -54,9 +63,27 @@ class Reading:
     was_opened: bool | None = None
     replicates: bool = False
     is_galera: bool = False
+    is_alone: bool = False
+    had_no_replica: bool = False
+    gtids: str = ""
+    replicated_gtids: str = ""
 
     def has_run_since(self, time_s: float) -> bool:
         return self.uptime_s + 1 >= self.time_s - time_s  # The server counts whole seconds.
+
+    def is_ahead_of(self, other: Reading) -> bool:
+        """Return whether it has replicated a transaction that another server lacks."""
+        known, replicated = _last_numbers_of(other.gtids), _last_numbers_of(self.replicated_gtids)
+        return any(number > known.get(server, 0) for server, number in replicated.items() if server != self.server_uuid)
+
+
+def _last_numbers_of(gtids: str) -> dict[str, int]:
+    """Return the highest number of each server, in `uuid:1-5:tag:7,…` or `domain-server-number,…`."""
+    last: dict[str, int] = {}
+    for part in gtids.replace(",", " ").split():
+        server, _, numbers = part.partition(":") if ":" in part else part.rpartition("-")
+        last[server] = max([last.get(server, 0), *map(int, filter(str.isdigit, re.split("[:-]", numbers)))])
+    return last
 
 
 Readings = Mapping[str, Reading | None]
@@ -112,7 +139,7 @@ def choose_primary(last: LastPrimary | None, readings: Readings) -> LastPrimary:
     if len(writable) > 1 and not all(reading.is_galera for _, reading in writable):
         raise Undecided(f"several servers are writable: {', '.join(endpoint for endpoint, _ in writable)}")
     endpoint, reading = writable[0]
-    if problem := _why_not_primary(endpoint, reading, last, readings):
+    if problem := _why_not_primary(endpoint, reading, last, readings) or _why_abandoned(reading, last, readings):
         raise Undecided(f"only {endpoint} is writable, but {problem}")
     if last is None:
         return LastPrimary(endpoint, reading.time_s, members=tuple(readings))
@@ -123,7 +150,12 @@ def choose_primary(last: LastPrimary | None, readings: Readings) -> LastPrimary:
 
 def _why_not_primary(endpoint: str, reading: Reading, last: LastPrimary | None, readings: Readings) -> str:
     if last is None:
-        return "it is a replica" if reading.replicates and not reading.was_opened else ""
+        if reading.was_opened:
+            return ""
+        if reading.replicates:
+            return "it is a replica"
+        may_be_replaced = reading.had_no_replica and not reading.is_galera
+        return _why_unsure(reading, reading.time_s - reading.uptime_s, readings) if may_be_replaced else ""
     if endpoint == last.endpoint and last.server_uuid and reading.server_uuid not in ("", last.server_uuid):
         return "it is another server than the last primary at that address"
     if reading.is_galera:
@@ -136,21 +168,39 @@ def _why_not_primary(endpoint: str, reading: Reading, last: LastPrimary | None, 
         return "" if reading.was_opened is None and reading.has_run_since(last.time_s) else "it has not been promoted"
     if reading.has_run_since(last.time_s):
         return ""
-    # A server that was promoted meanwhile would be writable, unless it has restarted too.
-    others = [other for other in readings.values() if other is None or other.identity != reading.identity]
-    if (others or last.members) and all(other is not None and other.has_run_since(last.time_s) for other in others):
-        return ""
-    return "it has restarted, and another server may have been promoted meanwhile"
+    knows_others = last.members or any(not other or other.identity != reading.identity for other in readings.values())
+    return _why_unsure(reading, last.time_s, readings) if knows_others else _RESTARTED
+
+
+def _why_unsure(restarted: Reading, time_s: float, readings: Readings) -> str:
+    """A server that was promoted after a time would be writable, unless it has restarted too."""
+    others = [other for other in readings.values() if other is None or other.identity != restarted.identity]
+    return "" if all(other is not None and other.has_run_since(time_s) for other in others) else _RESTARTED
+
+
+def _why_abandoned(reading: Reading, last: LastPrimary | None, readings: Readings) -> str:
+    """A primary that was cut off from a failover has no trace of it, but its former replicas have."""
+    if reading.is_alone and not reading.is_galera:
+        for endpoint, other in readings.items():
+            was_replica = last is None or endpoint not in last.replaced
+            if was_replica and other is not None and other.replicates and other.is_ahead_of(reading):
+                return f"it has no replica, and {endpoint} follows another primary"
+    return ""
 
 
 def read_server(connection: Any) -> Reading:
     """Return the reading of the server of a DB-API connection."""
     time_s = time.monotonic()
     values = {row[0].lower(): row[1] for query in (_VARIABLES, _STATUS) for row in query_rows(connection, query)}
-    origins = []
+    origins, gtids, replicated_gtids = [], "", ""
     with contextlib.suppress(Exception):  # MySQL 5.7 lacks the table. Each driver has its own exceptions.
+        ((gtids, replicated_gtids),) = query_rows(
+            connection, _MYSQL_GTIDS if "server_uuid" in values else _MARIADB_GTIDS
+        )
         origins = query_rows(connection, _MYSQL_ORIGIN if "server_uuid" in values else _MARIADB_ORIGIN)
     signs_of_replica = ("slaves_running", "rpl_semi_sync_replica_status", "rpl_semi_sync_slave_status")
+    counts_of_replicas = ("slaves_connected", "rpl_semi_sync_source_clients", "rpl_semi_sync_master_clients")
+    is_alone = {values[name] for name in counts_of_replicas if name in values} == {"0"}
     return Reading(
         identity=" ".join(values.get(name, "") for name in ("hostname", "port", "server_id", "server_uuid")),
         is_writable=values["read_only"] == "OFF",
@@ -160,6 +210,10 @@ def read_server(connection: Any) -> Reading:
         was_opened=origins[0][0] in ("DYNAMIC", "SQL") if origins else None,
         replicates=any(values.get(name, "0") not in ("0", "OFF") for name in signs_of_replica),
         is_galera=values.get("wsrep_ready") == "ON",
+        is_alone=is_alone,
+        had_no_replica=is_alone and values.get("slave_connections") == "0",
+        gtids=gtids,
+        replicated_gtids=replicated_gtids,
     )
 
 
