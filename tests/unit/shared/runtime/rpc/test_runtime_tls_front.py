@@ -10,6 +10,7 @@ from datetime import timedelta
 import grpc
 import pytest
 
+from lab.errors import MissingPrerequisite
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority, bearer_token, trust_of, trust_state
 from services.shared.runtime.clock import wall_now
@@ -47,7 +48,7 @@ def serve(server, handlers):
 class Node:
     """A server with the front, which relays to one without."""
 
-    def __init__(self, directory, stack):
+    def __init__(self, directory, stack, listen_host):
         self.authority, self._stack = Authority(directory), stack
         self.files = files = self.authority.issue("node1")
         settings = ServiceSettings(tls_cert_file=files.cert, tls_key_file=files.key, tls_ca_file=files.ca)
@@ -62,7 +63,8 @@ class Node:
         )
         serve(self.server, dict.fromkeys((READ, SWITCH, REBUILD, *INTERNAL), describe))
         serve(self.server, {WATCH: grpc.unary_stream_rpc_method_handler(self._watch)})
-        self.port = self.server.listen("127.0.0.1:0")
+        self.port = self.server.listen(f"{listen_host}:0")
+        self.host = "127.0.0.1"
 
     async def _watch(self, _request, _context):
         at_end(self.stream_ended.set)
@@ -73,7 +75,8 @@ class Node:
         own = () if certificate is None else (certificate.key.read_bytes(), certificate.cert.read_bytes())
         credentials = grpc.ssl_channel_credentials(self.files.ca.read_bytes(), *own)
         options = (("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0))
-        channel = grpc.aio.secure_channel(f"127.0.0.1:{port or self.port}", credentials, options)
+        options += (("grpc.ssl_target_name_override", "node1"),)
+        channel = grpc.aio.secure_channel(f"{self.host}:{port or self.port}", credentials, options)
         return await self._stack.enter_async_context(channel)
 
     async def call(self, method, token="", *metadata, certificate=None, port=None):
@@ -88,9 +91,9 @@ class Node:
 
 
 @pytest.fixture
-async def node(tmp_path):
+async def node(tmp_path, request):
     async with contextlib.AsyncExitStack() as stack:
-        node = Node(tmp_path / "own", stack)
+        node = Node(tmp_path / "own", stack, getattr(request, "param", "127.0.0.1"))
         for server in (node.plain, node.server):
             await server.start()
             stack.push_async_callback(server.stop)
@@ -133,6 +136,18 @@ async def test_certificate_has_the_same_names_as_without_the_front(node, name, r
         await node.call(READ, certificate=certificate, port=port) for port in (None, node.plain_port)
     ]
     assert (with_front, with_front.split()[0]) == (without, f"cert:{name}")
+
+
+@pytest.mark.parametrize(
+    ("node", "host"), [("[::1]", "[::1]"), ("0.0.0.0", "[::1]"), ("[::]", "127.0.0.1")], indirect=["node"]
+)
+async def test_caller_has_its_address_in_either_ip_version(node, host):
+    if not socket.has_dualstack_ipv6():
+        raise MissingPrerequisite("the kernel has no IPv6")
+    node.host = host
+    callers = [await node.call(method, "viewer") for method in (READ, RELAYED)]
+    callers.append(await node.call(READ, certificate=node.authority.issue("ann", "admin")))
+    assert [caller.split()[:2] for caller in callers] == [["token:viewer", host]] * 2 + [["cert:ann", host]]
 
 
 async def test_bad_certificate_is_refused_even_with_a_token(node, tmp_path):
