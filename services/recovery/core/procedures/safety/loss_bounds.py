@@ -280,9 +280,10 @@ def is_retired(situation: Situation, replica: Instance) -> bool:
     2. On Tuesday, primacy records db2 as the only semi-sync replica, and db2 has every transaction of db1.
     3. db1 dies on Wednesday. db3 cannot have the only copy of a commit, so the proof does not need db3.
     """
-    state, seen_time, site = situation.cluster.remembered, replica.reading.last_seen_time, situation.primary.data_center
-    reached_sites = {member.data_center for member in situation.servers if member.responds}
-    if not situation.primary_has_ended and replica.data_center == site and site not in reached_sites:
+    state, seen_time = situation.cluster.remembered, replica.reading.last_seen_time
+    site = situation.primary.data_center.casefold()
+    reached_sites = {member.data_center.casefold() for member in situation.servers if member.responds}
+    if not situation.primary_has_ended and replica.data_center.casefold() == site and site not in reached_sites:
         return False
     return state.strict and not replica.responds and (seen_time or situation.now) < state.read_time.ToDatetime(UTC)
 

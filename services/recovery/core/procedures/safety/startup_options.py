@@ -75,7 +75,8 @@ def build_options_for_every_role(situation: Situation, server: Instance) -> dict
         )
     # Under a cross-site policy, a server must not acknowledge for a primary in its own site. Any other member in that
     # site may be the primary by the next start.
-    shares_site = sum(member.data_center == server.data_center for member in situation.servers) > 1
+    sites = [member.data_center.casefold() for member in situation.servers]
+    shares_site = sites.count(server.data_center.casefold()) > 1
     is_local = durability is Durability.STRICT_CROSS_SITE and shares_site
     is_harmless = not (is_local or imports_asynchronously(situation.cluster))
     options = build_durability_options(

@@ -40,6 +40,7 @@ from services.recovery.core.procedures.safety.durability import (
     find_awaited_servers,
     list_failover_warnings,
 )
+from services.recovery.core.procedures.safety.loss_bounds import is_retired
 from services.recovery.core.procedures.safety.startup_options import build_required_options
 from services.recovery.core.procedures.upstream import plan_upstreams, upstream_steps
 from services.shared.group.record import EffectKind, ServerEffect, unix_ms_of
@@ -605,3 +606,13 @@ def test_only_a_long_backlog_is_predicted_to_refuse_a_failover(lag: timedelta, i
     policy = Policy(durability=Durability.STRICT, fail_promotion_if_applier_behind=True)
     warnings = list_failover_warnings(situation_in(cluster_of(policy=policy), servers))
     assert any("would be refused" in warning for warning in warnings) is is_refused
+
+
+@pytest.mark.parametrize(("site", "is_elsewhere"), [("west", True), ("east", False), ("East", False)])
+def test_site_in_another_case_is_the_same_for_a_start_and_for_a_proof(site: str, is_elsewhere: bool) -> None:
+    cluster = in_force(durability=CROSS_SITE)
+    old = mariadb_primary(reading=UNREADABLE, semi_sync=WAITS, data_center="east")
+    absent = mariadb_replica("a", semi_sync=ON, data_center=site, reading=LONG_DEAD)
+    situation = situation_in(cluster, snapshot(old, absent))
+    assert (build_required_options(situation, old)["rpl_semi_sync_slave_enabled"] == "ON") is is_elsewhere
+    assert is_retired(situation, absent) is is_elsewhere
