@@ -41,6 +41,7 @@ from services.discovery.inspection import Inspector
 from services.discovery.ports import Resolver
 from services.shared.mapping import time_to_proto
 from services.shared.runtime.errors import DependencyUnavailable, InvalidField
+from services.shared.runtime.pacing import paced
 from services.shared.runtime.rpc.paging import Place, foreign_token, format_token, page_of
 from services.shared.runtime.rpc.requests import fields_from_request, key_from_request
 from services.shared.runtime.rpc.status import ErrorRule, ErrorTable
@@ -134,7 +135,9 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
             if request.view == pb.INSTANCE_VIEW_FULL
             else convert.basic_instance_to_proto
         )
-        return pb.ListInstancesResponse(instances=list(map(to_proto, page)), next_page_token=next_token)
+        return pb.ListInstancesResponse(
+            instances=[to_proto(instance) async for instance in paced(page)], next_page_token=next_token
+        )
 
     async def GetCluster(self, request: pb.GetClusterRequest, context: Context) -> pb.GetClusterResponse:
         """Return one cluster."""

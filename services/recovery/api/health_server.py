@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing
 from copy import deepcopy
 from typing import Any, Final
 
 import grpc
-from google.protobuf.field_mask_pb2 import FieldMask
 from primacy.consensus.v1.cluster_pb2 import TableResult
 from primacy.discovery.v1.discovery_pb2 import ListClustersRequest, ListClustersResponse
 from primacy.recovery.v1 import event_pb2, event_pb2_grpc, health_pb2, health_pb2_grpc
@@ -28,7 +27,6 @@ from services.shared.runtime.security.roles import Role
 
 EVENT_SERVICE_NAME: Final = "primacy.recovery.v1.EventService"
 HEALTH_SERVICE_NAME: Final = "primacy.recovery.v1.HealthService"
-_BASIC_HEALTH: Final = FieldMask(paths=["cluster_id", "name", "primary", "verdict", "cause", "story"])
 
 
 class HealthServicer(health_pb2_grpc.HealthServiceServicer):
@@ -50,7 +48,7 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
 
     async def Advise(self, request: health_pb2.AdviseRequest, context: Any) -> health_pb2.AdviseResponse:
         problems = convert_requests.problems_from_request(request)
-        await self._monitor.refresh()
+        await self._monitor.read()
         advice = await self._monitor.advise(problems)
         return health_pb2.AdviseResponse(advice=map(advice_to_proto, advice))
 
@@ -66,15 +64,15 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
         return await self._preview_proxysql(request)
 
     async def GetHealth(self, request: health_pb2.GetHealthRequest, context: Any) -> health_pb2.GetHealthResponse:
-        await self._monitor.refresh()
+        fleet, known = await self._monitor.read()
         if request.check_logins and request.cluster:
-            await self._check_logins(self._named(request.cluster)[0].cluster_id)
-            await self._monitor.refresh()
-        clusters = self._named(request.cluster) if request.cluster else list(self._monitor.clusters.values())
+            await self._check_logins(self._named(request.cluster, known)[0].cluster_id)
+            fleet, known = await self._monitor.read()
+        clusters = self._named(request.cluster, known) if request.cluster else list(known.values())
         matches = [cluster for cluster in clusters if cluster.verdict >= request.min_verdict]
         size = request.page_size or MAX_PAGE_SIZE
         page, following = page_of(matches, lambda cluster: (cluster.cluster_id,), size, request.page_token)
-        response = health_pb2.GetHealthResponse(fleet=self._monitor.fleet, next_page_token=following)
+        response = health_pb2.GetHealthResponse(fleet=fleet, next_page_token=following)
         if request.view == health_pb2.HEALTH_VIEW_BASIC:
             del response.fleet.conditions[:]
             page = list(map(_in_basic_view, page))
@@ -90,13 +88,12 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
             response.write_history.extend(self._monitor.write_history(clusters[0].cluster_id))
         return response
 
-    def _named(self, name: str) -> list[health_pb2.ClusterHealth]:
-        clusters = self._monitor.clusters
+    def _named(self, name: str, clusters: Mapping[str, health_pb2.ClusterHealth]) -> list[health_pb2.ClusterHealth]:
         if named := [cluster for cluster in clusters.values() if cluster.name == name]:
-            return named
+            return list(map(self._monitor.complete, named))
         if (cluster := clusters.get(self._cluster_of(name))) is None:
             raise ClusterUnknown(name)
-        return [cluster]
+        return [self._monitor.complete(cluster)]
 
     async def WatchHealth(
         self, request: health_pb2.WatchHealthRequest, context: Any
@@ -137,9 +134,14 @@ def _list_table_results(clusters: Iterable[health_pb2.ClusterHealth]) -> Iterato
 
 def _in_basic_view(cluster: health_pb2.ClusterHealth) -> health_pb2.ClusterHealth:
     """Return a shortened copy: all callers share the original."""
-    basic = health_pb2.ClusterHealth()
-    _BASIC_HEALTH.MergeMessage(cluster, basic)
-    return basic
+    return health_pb2.ClusterHealth(
+        cluster_id=cluster.cluster_id,
+        name=cluster.name,
+        primary=cluster.primary,
+        verdict=cluster.verdict,
+        cause=cluster.cause,
+        story=cluster.story if cluster.HasField("story") else None,
+    )
 
 
 class EventServicer(event_pb2_grpc.EventServiceServicer):
@@ -163,9 +165,9 @@ def cluster_list_handler(
 
     async def list_with_verdicts(request: ListClustersRequest, _context: Any) -> ListClustersResponse:
         clusters = await list_clusters()
-        await monitor.refresh()
+        _, known = await monitor.read()
         for cluster in clusters:
-            health = monitor.clusters.get(cluster.cluster_id)
+            health = known.get(cluster.cluster_id)
             cluster.verdict = Cluster.Verdict.ValueType(health.verdict if health else health_pb2.VERDICT_UNKNOWN)
             if cluster.verdict != Cluster.VERDICT_HEALTHY:
                 cluster.problem = format_present(health) if health else "not assessed yet."

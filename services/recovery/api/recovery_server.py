@@ -49,6 +49,7 @@ from services.shared.runtime.errors import (
     NotLeader,
     RecordChanged,
 )
+from services.shared.runtime.pacing import paced
 from services.shared.runtime.rpc.forwarding import NEVER, Carry, Forwarded
 from services.shared.runtime.rpc.paging import Place, page_of
 from services.shared.runtime.rpc.requests import confirmed_of, key_from_request
@@ -284,9 +285,10 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         return pb.GetRecoveryResponse(recovery=convert.recovery_to_proto(self._app.archive.recovery(recovery_id)))
 
     async def ListRecoveries(self, request: pb.ListRecoveriesRequest, context: Any) -> pb.ListRecoveriesResponse:
-        matches = self._app.archive.recoveries(convert_requests.wanted_from_proto(request))
+        matches = self._app.archive.select(convert_requests.wanted_from_proto(request))
         page, following = page_of(matches, _newest_first, request.page_size, request.page_token)
-        recoveries = [convert.recovery_in_view(recovery, request.view) for recovery in page]
+        corrected = paced(self._app.archive.correct_all(page))
+        recoveries = [convert.recovery_in_view(recovery, request.view) async for recovery in corrected]
         return pb.ListRecoveriesResponse(recoveries=recoveries, next_page_token=following)
 
     async def WatchRecovery(

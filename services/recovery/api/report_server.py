@@ -7,6 +7,7 @@ import heapq
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -29,6 +30,7 @@ from services.recovery.health.report import (
 from services.shared.mapping import time_to_proto
 from services.shared.runtime.clock import from_wall_us, to_wall_us, until_tick_s, utc_now, wall_clock_ms
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, InvalidField
+from services.shared.runtime.pacing import paced
 from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.rpc.grpc_client import response_or_none
 from services.shared.runtime.rpc.paging import MAX_PAGE_SIZE, page_of
@@ -40,6 +42,8 @@ log = logging.getLogger(__name__)
 REPORT_SERVICE_NAME: Final = "primacy.recovery.v1.ReportService"
 _DEFAULT_PERIOD: Final = timedelta(days=30)
 _MAX_GAPS: Final = 100
+_LONG_HISTORY: Final = 100
+"""The report on more recoveries of one cluster would block the event loop."""
 _CALL_S: Final = 2.0
 _SAVE_S: Final = 30.0
 """After a crash, the time since the last save is missing from this node's record."""
@@ -60,8 +64,8 @@ class ReportServicer(report_pb2_grpc.ReportServiceServicer, node_report_pb2_grpc
         state, period = self._state, _parse_period(request)
         if not state.ready:
             raise DependencyUnavailable("recovery", "it has not received the journal and the topology yet")
-        await self._monitor.refresh()
-        names = {cluster_id: health.name for cluster_id, health in self._monitor.clusters.items()}
+        _, clusters = await self._monitor.read()
+        names = {cluster_id: health.name for cluster_id, health in clusters.items()}
         if request.cluster:
             names = {key: name for key, name in names.items() if name == request.cluster} or {
                 key: names[key] for key in names.keys() & {state.cluster_or_standby(request.cluster)}
@@ -80,15 +84,15 @@ class ReportServicer(report_pb2_grpc.ReportServiceServicer, node_report_pb2_grpc
             begin_time
         ) // 1000 > period.begin_ms:
             response.journal_begin_time.FromDatetime(begin_time)
-        for cluster_id in page:
+        async for cluster_id in paced(page):
             history = state.history_of(cluster_id)
             spans = with_measured_outages(records.spans_of(cluster_id), history)
-            report = report_cluster(spans, history, period)
+            compute = partial(report_cluster, spans, history, period)
+            report = await in_thread(compute) if len(history) > _LONG_HISTORY else compute()
             report.cluster_id, report.name = cluster_id, names[cluster_id]
             response.clusters.append(report)
             if request.cluster:
                 response.gaps.extend(_list_gaps(spans))
-            await asyncio.sleep(0)
         if not request.cluster:
             response.gaps.extend(_list_gaps(records.spans_of_fleet()))
         return response

@@ -693,10 +693,14 @@ class RecoveryQueries:
 
     def recoveries(self, wanted: RecoveryFilter = MATCH_ALL) -> list[Recovery]:
         """Return the matching recoveries, newest first."""
+        return list(self.correct_all(self.select(wanted)))
+
+    def select(self, wanted: RecoveryFilter) -> list[Recovery]:
+        """Return the matching recoveries as they are stored, newest first."""
         cluster_id = self._node_state.cluster_of(wanted.cluster)
         records = sorted(self._node_state.records.values(), key=_age, reverse=True)
         recoveries = (record.recovery for record in records if cluster_id in ("", record.recovery.cluster_id))
-        return [self._corrected(recovery) for recovery in recoveries if wanted.matches(recovery)]
+        return [recovery for recovery in recoveries if wanted.matches(recovery)]
 
     def recovery(self, recovery_id: str) -> Recovery:
         return self._corrected(self._record(recovery_id).recovery)
@@ -717,11 +721,25 @@ class RecoveryQueries:
             raise InvalidField("recovery_id", f"matches {len(matches)} recoveries; use the whole UUID")
         return matches[0]
 
+    def correct_all(self, recoveries: Sequence[Recovery]) -> Iterator[Recovery]:
+        """Return recoveries of the journal with the losses that later ones have found, as of this call.
+
+        Each is corrected when it is taken, so a caller may pause between two.
+        """
+        promotions = {(recovery.cluster_id, recovery.failed) for recovery in recoveries if _may_be_corrected(recovery)}
+        histories = {
+            subject: [record.recovery for record in sorted(self._node_state.records_about(*subject), key=_age)]
+            for subject in promotions
+        }
+        return (
+            with_actual_loss(recovery, histories[recovery.cluster_id, recovery.failed])
+            if _may_be_corrected(recovery)
+            else recovery
+            for recovery in recoveries
+        )
+
     def _corrected(self, recovery: Recovery) -> Recovery:
-        if not (recovery.epoch and (recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER)):
-            return recovery
-        records = sorted(self._node_state.records_about(recovery.cluster_id, recovery.failed), key=_age)
-        return with_actual_loss(recovery, [record.recovery for record in records])
+        return next(self.correct_all([recovery]))
 
     async def arrived(self, recovery_id: str) -> None:
         """Wait up to a second until a recovery is known here: clients query a new one at once, on any node."""
@@ -753,6 +771,10 @@ class RecoveryQueries:
         if record is None:
             raise RecoveryUnknown(recovery_id)
         return record
+
+
+def _may_be_corrected(recovery: Recovery) -> bool:
+    return bool(recovery.epoch) and (recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER)
 
 
 def _age(record: JournalRecord) -> tuple[datetime, str]:

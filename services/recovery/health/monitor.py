@@ -19,6 +19,7 @@ from itertools import islice
 from types import MappingProxyType
 from typing import Final, NoReturn
 
+from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2 as pb
 
 from services.recovery.controller.loop import RecoveryApp
@@ -29,14 +30,15 @@ from services.recovery.health.dry_runs import DryRuns
 from services.recovery.health.evidence import Evidence
 from services.recovery.health.group import GroupView, restrict_advice_without_quorum
 from services.recovery.health.observations import Recorder, Vantage, classify_cluster
+from services.recovery.health.readiness import NOT_CHECKED_YET
 from services.recovery.health.replicas import count_transactions_behind
 from services.recovery.health.routers import list_routers
-from services.recovery.health.verdict import build_fleet_health, list_causes
+from services.recovery.health.verdict import build_cluster_health, build_fleet_health, list_causes
 from services.shared.advice.advice import Advice, WaitUntil
 from services.shared.mapping import duration_to_proto, time_to_proto
 from services.shared.runtime.clock import monotonic_s, to_wall_us, until_tick_s, utc_now
 from services.shared.runtime.watching import WatchEnded, Watchers
-from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 _TICK_S: Final = 0.5
 _LATE_S: Final = 0.05
@@ -48,6 +50,10 @@ _LONG_PAUSE_S: Final = 0.03
 """The minimum pause after a slice while more urgent work is running. On a starved node, a slice takes much longer."""
 _MAX_UNREAD: Final = 120
 _WATCH_WAIT_S: Final = 5.0
+_LARGE_FLEET: Final = 100
+_PATIENCE_S: Final = 0.25
+"""How long a client waits for the verdict on more clusters. After a change of all, it can take half a minute."""
+_NOT_ASSESSED: Final = pb.Story(now="not assessed yet: primacy is assessing many clusters that have just changed.")
 
 
 class _Interval(float, enum.Enum):
@@ -98,6 +104,8 @@ class HealthMonitor:
         self._refreshing = asyncio.Lock()
         self._assessed: dict[str, _Assessed] = {}
         """The last assessment of each cluster, oldest first."""
+        self._unpublished: dict[str, tuple[object, pb.ClusterHealth]] = {}
+        """The evidence and the result of each assessment of the running refresh."""
         self._advice_budget = Budget(monotonic_s)
         self._evidence = Evidence(app, view, hook_failures)
         self.dry_runs = DryRuns(app, self._must_wait)
@@ -180,6 +188,40 @@ class HealthMonitor:
     def end_watches(self) -> None:
         self._watchers.end()
 
+    async def read(self) -> tuple[pb.FleetHealth, Mapping[str, pb.ClusterHealth]]:
+        """Return the present verdict for a client.
+
+        In a large fleet, a refresh may take too long. A cluster whose evidence has changed since its last assessment is
+        then unknown, unless it was critical; `complete` assesses a single one.
+        """
+        try:
+            async with asyncio.timeout(_PATIENCE_S if len(self._state.snapshot.clusters) > _LARGE_FLEET else None):
+                await self.refresh()
+        except TimeoutError:
+            topology = self._app.node.policies.topology()
+            conditions = self._evidence.assess_group(topology, self._now())
+            clusters = {cluster_id: self._health_so_far(cluster) for cluster_id, cluster in topology.clusters.items()}
+            return self._build_fleet_health(conditions, clusters), clusters
+        return self.fleet, self.clusters
+
+    def complete(self, health: pb.ClusterHealth) -> pb.ClusterHealth:
+        """Return a cluster that `read` has just returned, assessed if it was left out."""
+        if health.story != _NOT_ASSESSED:
+            return health
+        return self._assess(health.cluster_id, self._app.node.policies.topology(), Budget(monotonic_s))
+
+    def _health_so_far(self, cluster: Cluster) -> pb.ClusterHealth:
+        cluster_id, evidence = cluster.cluster_id, self._evidence.of_cluster(cluster)
+        if (newest := self._unpublished.get(cluster_id)) is not None and newest[0] == evidence:
+            return newest[1]
+        last = self.clusters.get(cluster_id)
+        if last and (last.verdict == pb.VERDICT_CRITICAL or self._assessed[cluster_id].evidence == evidence):
+            return last
+        name = self._state.stable_alias(cluster_id, cluster.alias) or cluster_id
+        unknown = build_cluster_health(cluster_id, name, [NOT_CHECKED_YET])
+        unknown.story.CopyFrom(_NOT_ASSESSED)
+        return unknown
+
     async def refresh(self, *, is_requested: bool = True) -> None:
         """Bring the verdict up to date.
 
@@ -193,6 +235,8 @@ class HealthMonitor:
             except Exception:  # Metrics and messages must not keep showing the last verdict.
                 self.fleet = pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN)
                 raise
+            finally:
+                self._unpublished.clear()
 
     async def _refresh(self, requested: Sequence[str]) -> None:
         """Assess the clusters that are requested, due or changed, pausing for other tasks, and publish the result."""
@@ -214,8 +258,8 @@ class HealthMonitor:
         changed, slice_start_s = [], monotonic_s()
         for cluster_id in due:
             budget = Budget(monotonic_s) if cluster_id in requested else self._advice_budget
-            earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
-            health = self.assessor.assess(topology.clusters[cluster_id], topology, earlier, budget, self._now())
+            health = self._assess(cluster_id, topology, budget)
+            self._unpublished[cluster_id] = evidence[cluster_id], health
             if health != self.clusters.get(cluster_id):
                 changed.append(health)
             if (slice_s := monotonic_s() - slice_start_s) > _SLICE_S:
@@ -229,15 +273,25 @@ class HealthMonitor:
         for cluster_id in due:
             self._set_deadline(cluster_id, evidence[cluster_id], unchanged.get(cluster_id))
         self._record((*due, *removed), topology)
-        self.fleet = build_fleet_health(conditions, self.clusters.values())
-        self.fleet.node = self._app.node.name
-        self.fleet.peers_responding.update(self._evidence.peers_responding)
-        if state.staleness is not None:
-            self.fleet.staleness.FromTimedelta(state.staleness)
+        self.fleet = self._build_fleet_health(conditions, self.clusters)
         if changed or removed:
             self._watchers.publish(
                 pb.WatchHealthResponse(fleet=self.fleet, changed=changed, removed_cluster_ids=removed)
             )
+
+    def _assess(self, cluster_id: str, topology: TopologySnapshot, budget: Budget) -> pb.ClusterHealth:
+        earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
+        return self.assessor.assess(topology.clusters[cluster_id], topology, earlier, budget, self._now())
+
+    def _build_fleet_health(
+        self, of_group: Sequence[Condition], clusters: Mapping[str, pb.ClusterHealth]
+    ) -> pb.FleetHealth:
+        fleet = build_fleet_health(of_group, clusters.values())
+        fleet.node = self._app.node.name
+        fleet.peers_responding.update(self._evidence.peers_responding)
+        if self._state.staleness is not None:
+            fleet.staleness.FromTimedelta(self._state.staleness)
+        return fleet
 
     def _record(self, changed_ids: Sequence[str], topology: TopologySnapshot) -> None:
         shared, vantage = self._evidence.shared, Vantage.LEADER if self._state.leadership.local else Vantage.FOLLOWER

@@ -55,7 +55,7 @@ _OVERDUE: Final = "drain-overdue"
 _MAX_EVENTS: Final = 20
 """The advice enables at most this many events at a time."""
 RECOVERY_BLOCKED: Final = "recovery-blocked"
-_NO_DRY_RUN: Final = report_not_ready(
+NOT_CHECKED_YET: Final = report_not_ready(
     "not-rehearsed",
     "the cluster or its policy has just changed, so primacy is checking again whether a failover would work",
     Advice.of(WaitUntil("that check has ended, which takes a few seconds")),
@@ -227,7 +227,7 @@ def assess_failover_readiness(
     elif cluster.record is None or primary is None:
         problems.append(_NOT_PUBLISHED)
     elif dry_run is None or dry_run.plan is None or dry_run.refusal is not None:
-        problems.append((dry_run and dry_run.refusal) or _NO_DRY_RUN)
+        problems.append((dry_run and dry_run.refusal) or NOT_CHECKED_YET)
     else:
         problems += _report_weaknesses(cluster, dry_run.plan, dry_run.worst.weaknesses if dry_run.worst else ())
         problems += _find_lost_replicas(dry_run.plan, members)
@@ -252,7 +252,7 @@ def _excuse_by_drain(cause: Condition, drained: InstanceKey, owner: str) -> Cond
 
     A critical problem and an overdue drain are never accepted.
     """
-    dry_run_reasons = (_NO_DRY_RUN.reason, "no-ready-replica", *(reason for reason, _ in _REASONS.values()))
+    dry_run_reasons = (NOT_CHECKED_YET.reason, "no-ready-replica", *(reason for reason, _ in _REASONS.values()))
     if cause.severity == SEVERITY_CRITICAL or (cause.reason not in dry_run_reasons and cause.instance != str(drained)):
         return cause
     excused = copy(cause)

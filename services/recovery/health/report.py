@@ -5,6 +5,7 @@ Times are Unix milliseconds on the wall clock.
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
@@ -94,12 +95,15 @@ def with_measured_outages(spans: Sequence[Span], history: Iterable[Recovery]) ->
     Example: the primary dies at 0 s, and commits complete again at 0.8 s. A node sees failing writes from 0.5 s to
     1.5 s. The report has 0.8 s without writes, as `primacy history` does.
     """
+    result = list(spans)
     for recovery in history:
         if recovery.outage is not None and (start_time := find_outage_start(recovery)) is not None:
             begin_ms = to_wall_us(start_time) // 1000
             end_ms = begin_ms + recovery.outage // timedelta(milliseconds=1)
-            spans = [part for span in spans for part in _split(span, begin_ms, end_ms)]
-    return spans
+            first = bisect_right(result, begin_ms, key=lambda span: span.end_ms)
+            last = bisect_left(result, end_ms + _SAMPLE_DELAY_MS, key=lambda span: span.begin_ms)
+            result[first:last] = [part for span in result[first:last] for part in _split(span, begin_ms, end_ms)]
+    return result
 
 
 def _split(span: Span, begin_ms: int, end_ms: int) -> Iterator[Span]:

@@ -15,7 +15,7 @@ export const fleet = {
   starting: null,
   /** The report on the last 30 days. */
   report: null,
-  /** By kind: `server`, `cluster`, `findings`, `primary`, `health`, `recovery`, `blocker`, `silent`. */
+  /** By kind: `server`, `cluster`, `findings`, `primary`, `health`, `recovery`, `blocker`, `silent`; `running` has the open recoveries again. */
   values: new Map(),
 };
 
@@ -72,6 +72,7 @@ function put(name, key, value) {
   const before = values.get(key);
   if (value === null) values.delete(key);
   else values.set(key, value);
+  if (name === 'recovery') put('running', key, value?.state === 'running' ? value : null);
   if (name === 'server' && before?.cluster !== value?.cluster) {
     domains.clear();
     members.get(before?.cluster)?.delete(key);
@@ -169,7 +170,7 @@ function summarise(id) {
   const health = get('health', id);
   const primary = get('primary', id)?.at ?? cluster.primary;
   const replicas = servers.filter(([name]) => name !== primary);
-  const running = all('recovery').find(([, each]) => each.cluster === id && each.state === 'running');
+  const running = all('running').find(([, each]) => each.cluster === id);
   const accepted = health?.conditions?.find((condition) => condition.accepted)?.accepted;
   return {
     id,

@@ -259,6 +259,8 @@ class Sources:
         for variable in sorted(environ):
             if variable.startswith(prefix) and variable not in known and not variable.startswith(ignored):
                 self.mistakes.append(ConfigError(variable, "", _unknown(variable, known)))
+        if known.isdisjoint(environ):
+            return
         source = _Variables(self._kind, env_prefix=prefix)
         source.env_vars = {variable.lower(): environ[variable] for variable in known & environ.keys()}
         self.given |= {name: Given(value, f"{prefix}{name}".upper()) for name, value in source().items()}

@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition, LostDataCenter
+from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, ClusterConditions, Condition, LostDataCenter
 from primacy.consensus.v1.consensus_pb2 import GetStatusResponse
 from primacy.consensus.v1.registry_pb2 import Setting
 from primacy.recovery.v1 import health_pb2 as pb
@@ -44,7 +44,7 @@ from services.shared.topology.channel import BinlogPosition, ChannelSettings, Th
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import SemiSync
-from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.snapshot import Cluster, TopologySnapshot
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node
 from tests.support.recovery.topologies import (
@@ -249,6 +249,26 @@ async def test_watch_removes_a_forgotten_cluster_and_no_cluster_is_not_healthy()
     assert list((await anext(watch)).removed_cluster_ids) == [CLUSTER]
     assert await scene.verdict(after_s=5) == pb.VERDICT_UNKNOWN
     await watch.aclose()
+
+
+async def test_client_of_a_large_fleet_does_not_wait_for_a_long_refresh_and_gets_no_outdated_verdict() -> None:
+    scene = Scene()
+    others = {f"c{number}": Cluster(f"c{number}", f"other{number}") for number in range(100)}
+    scene.state.replace_topology(replace(scene.state.snapshot, clusters={**scene.state.snapshot.clusters, **others}))
+    await scene.verdict()
+    servicer = HealthServicer(scene.monitor, str, None, None, None)
+
+    async def verdict_of_shop(cluster: str) -> int:
+        response = await servicer.GetHealth(pb.GetHealthRequest(cluster=cluster), None)
+        return next(health.verdict for health in response.clusters if health.name == "shop")
+
+    async with scene.monitor._refreshing:
+        assert await verdict_of_shop("") == pb.VERDICT_HEALTHY
+        failing = Condition(type=Condition.TYPE_WRITABLE, status=Condition.STATUS_FALSE, severity=SEVERITY_CRITICAL)
+        scene.state.change_conditions([ClusterConditions(cluster_id=CLUSTER, conditions=[failing])], first=True)
+        assert await verdict_of_shop("") == pb.VERDICT_UNKNOWN
+        assert await verdict_of_shop("shop") == pb.VERDICT_CRITICAL
+    assert await verdict_of_shop("") == pb.VERDICT_CRITICAL
 
 
 async def test_watch_has_the_story_by_default_and_the_conditions_on_request() -> None:

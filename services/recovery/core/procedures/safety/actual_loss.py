@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
+from operator import attrgetter
+from typing import Final
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState
@@ -23,6 +25,8 @@ from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost
 from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
+
+_ID: Final = attrgetter("recovery_id")
 
 
 def measure_actual_loss(
@@ -135,13 +139,14 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
     """
     repoint = failover.last_step(StepKind.REPOINT, failover.failed)
     has_returned = repoint is not None and repoint.state is StepState.DONE
-    for later in recoveries[recoveries.index(failover) + 1 :]:
+    is_mariadb = any(step.dialect.mariadb for step in failover.steps)
+    for later in list_later(failover, recoveries):
         # Once the old primary has been promoted again, its transactions have nothing to do with this failover.
         if later.successor == failover.failed and later.epoch:
             break
-        is_soon = later.start_time and failover.end_time and later.start_time - failover.end_time < timedelta(days=1)
-        may_be_clients = is_soon and any(step.dialect.mariadb for step in failover.steps)
-        if later.failed != failover.failed or (has_returned and later.kind.attaches and not may_be_clients):
+        if later.failed != failover.failed:
+            continue
+        if has_returned and later.kind.attaches and not (is_mariadb and _follows_within_a_day(later, failover)):
             continue
         if not has_returned and failover.loss is not None and failover.loss.state is LossState.UNKNOWN:
             failover = replace(failover, loss=failover.loss.with_doubt_of(later.loss))
@@ -158,6 +163,15 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
                 else correct_loss(failover.loss, replace(later.loss, proof=proof)),
             )
     return failover
+
+
+def list_later(recovery: Recovery, recoveries: Sequence[Recovery]) -> Sequence[Recovery]:
+    """Return those that follow a recovery. `index` would compare all fields of each one before it."""
+    return recoveries[list(map(_ID, recoveries)).index(recovery.recovery_id) + 1 :]
+
+
+def _follows_within_a_day(later: Recovery, failover: Recovery) -> bool:
+    return bool(later.start_time and failover.end_time and later.start_time - failover.end_time < timedelta(days=1))
 
 
 def _confirms_no_loss(comparison: Recovery) -> bool:

@@ -17,7 +17,11 @@ from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.safety.actual_loss import has_lost_only_unacknowledged, with_actual_loss
+from services.recovery.core.procedures.safety.actual_loss import (
+    has_lost_only_unacknowledged,
+    list_later,
+    with_actual_loss,
+)
 from services.shared.topology.role import Role
 
 HEALTHY_FOR: Final = timedelta(minutes=1)
@@ -87,7 +91,7 @@ def has_lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
     if loss.state is LossState.PROVEN_NONE or has_lost_only_unacknowledged(corrected):
         return True
     # The remaining proof is a rejoin: the same server attached without a rebuild, so it had nothing extra.
-    later = (recovery for recovery in history[history.index(promotion) + 1 :] if recovery.state.succeeded)
+    later = (recovery for recovery in list_later(promotion, history) if recovery.state.succeeded)
     returns = (recovery for recovery in later if recovery.kind.attaches and recovery.failed == promotion.failed)
     first_return = next(returns, None)
     if first_return is None or loss.gtid_set:
