@@ -39,7 +39,7 @@ from primacy.consensus.v1 import primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 
 from benchmarks.report import progress, report, report_missing, report_value
-from benchmarks.wire_fleet import CENTER_PATTERN, PORT, layout
+from benchmarks.wire_fleet import CENTER_PATTERN, PORT, Tree, layout
 from lab import Fleet, Lab
 from lab.busy import busy_machine
 from lab.eventually import eventually
@@ -73,13 +73,13 @@ class ScriptedProcess:
     began: float = field(default_factory=time.monotonic)
 
     @classmethod
-    def start(cls, instances: int, fleet: Fleet, cluster_size: int = 0) -> ScriptedProcess:
+    def start(cls, instances: int, fleet: Fleet, cluster_size: int = 0, trees: Sequence[Tree] = ()) -> ScriptedProcess:
         """Start it; it answers like a replica of a real fleet."""
         command = ("nice", "-n", str(_NICE), sys.executable, "-m", "benchmarks.wire_server")
         scripted = cls(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
         real, account = fleet["r2"], fleet.credentials.root
         login = {"host": real.host, "port": real.port, "user": account.user, "password": account.password}
-        scripted.tell(instances=instances, cluster_size=cluster_size, **login)
+        scripted.tell(instances=instances, cluster_size=cluster_size, trees=trees, **login)
         return scripted
 
     def tell(self, **facts: object) -> dict[str, int]:

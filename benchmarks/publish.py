@@ -1,8 +1,8 @@
 """Runs the benchmarks of `docs/concepts/benchmarks.md`, and writes their figures: `make benchmarks`, as root.
 
 The output of all runs is kept in `results.jsonl`, from which `make docs` generates the page. Nothing is written unless
-every benchmark of this checkout succeeds. `RUNS` is the number of failovers per case, and `FULL=1` adds the
-benchmarks that take long; without it, the availability table is kept. `SECTIONS=fleet,node` measures only those
+every benchmark of this checkout succeeds. `RUNS` is the number of failovers per case, and `FULL=1` adds the benchmarks
+that take long; without it, the tables of availability and reads are kept. `SECTIONS=fleet,node` measures only those
 sections, and keeps all other figures.
 """
 
@@ -41,7 +41,8 @@ _QUICK: Final[tuple[_Benchmark, ...]] = (
     ("idle", "idle", {"SECONDS": "10"}),
     *(("fleet", "fleet", {"INSTANCES": size, **_FLEET}) for size in ("1000", "10000")),
 )
-_AVAILABILITY: Final[_Benchmark] = ("availability", "availability", {})
+_LONG: Final[tuple[_Benchmark, ...]] = (("availability", "availability", {}), ("reads", "reads", {}))
+"""They run only on request. Otherwise their figures are kept."""
 _FULL: Final[tuple[_Benchmark, ...]] = (
     *_QUICK[:3],
     ("idle", "idle", {"SECONDS": "60"}),
@@ -50,9 +51,9 @@ _FULL: Final[tuple[_Benchmark, ...]] = (
     *(("paths", "failover", {"MODE": mode}) for mode in ("client", "haproxy", "forwarder", "leader")),
     ("planned", "planned", {}),
     ("planned", "planned", {"BUSY": "1"}),
-    _AVAILABILITY,
+    *_LONG,
 )
-_SEPARATE: Final = ("outages", "node", "fleet", "availability")
+_SEPARATE: Final = ("outages", "node", "fleet", "availability", "reads")
 """The sections that can be measured without the others."""
 _SELECTING: Final = (
     "SEED",
@@ -94,10 +95,11 @@ def main() -> None:
         lines = [line for line in earlier if line.get("of", line["section"]) not in chosen]
         lines += (machine | {"of": section} for section in chosen)
     elif not is_full:
-        table = [line for line in earlier if line["section"] == "availability"]
         runs = {line.get("of"): line for line in earlier if line["section"] == "machine"}
-        lines += (runs.get("availability", runs[None]) | {"of": "availability"}, *table) if table else ()
-    requested = [_AVAILABILITY] if "availability" in chosen else []
+        for kept, _, _ in _LONG:
+            table = [line for line in earlier if line["section"] == kept]
+            lines += (runs.get(kept, runs[None]) | {"of": kept}, *table) if table else ()
+    requested = _LONG if chosen else ()
     for section, module, variables in _FULL if is_full else (*_QUICK, *requested):
         if chosen and section not in chosen:
             continue

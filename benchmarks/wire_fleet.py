@@ -11,6 +11,7 @@ import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from random import Random
 from typing import Final
 from uuid import NAMESPACE_DNS, uuid5
@@ -30,6 +31,9 @@ _MARK: Final = "9999999999"
 _FIRST: Final = 1_000_000_000
 _TRANSACTIONS_PER_S: Final = 50
 
+Tree = tuple[int, int]
+"""The size of a cluster, and the most replicas of one server: 1 makes a chain."""
+
 _SOURCE_HOST: Final = re.compile(r"SOURCE_HOST\s*=\s*'([^']*)'", re.IGNORECASE)
 _READ_ONLY: Final = re.compile(r"SET GLOBAL (?:super_)?read_only\s*=\s*(\w+)", re.IGNORECASE)
 
@@ -43,11 +47,15 @@ def cluster_sizes(instances: int) -> list[int]:
     return sizes
 
 
-def layout(instances: int, cluster_size: int = 0) -> list[list[str]]:
-    """Return the addresses of the servers of each cluster, its primary first; without a size, the sizes vary."""
+def layout(instances: int, cluster_size: int = 0, trees: Sequence[Tree] = ()) -> list[list[str]]:
+    """Return the addresses of the servers of each cluster, its primary first; without a size, the sizes vary.
+
+    The clusters of `trees` come first, and count towards `instances`.
+    """
+    instances -= sum(size for size, _ in trees)
     clusters, number = [], 0
     sizes = [cluster_size] * (instances // cluster_size) if cluster_size else cluster_sizes(instances)
-    for cluster, size in enumerate(sizes):
+    for cluster, size in enumerate((*(size for size, _ in trees), *sizes)):
         addresses = []
         for member in range(size):
             center = (cluster + member) % CENTERS
@@ -102,22 +110,23 @@ class ScriptedServer:
 class WireFleet:
     """All servers of a fleet, and their answers."""
 
-    def __init__(self, instances: int, replica: Recorder, cluster_size: int = 0) -> None:
+    def __init__(self, instances: int, replica: Recorder, cluster_size: int = 0, trees: Sequence[Tree] = ()) -> None:
         """Make clusters whose primaries take writes.
 
         Args:
             instances: About how many servers.
             replica: A real replica, asked once for each statement.
             cluster_size: As for `layout`.
+            trees: As for `layout`.
         """
         self._replica = replica
         self._began = time.monotonic()
         self.version = replica.version
         self.servers: dict[str, ScriptedServer] = {}
-        for addresses in layout(instances, cluster_size):
-            self._add(addresses)
+        for addresses, tree in zip_longest(layout(instances, cluster_size, trees), trees):
+            self._add(addresses, tree[1] if tree else len(addresses))
 
-    def _add(self, addresses: Sequence[str]) -> None:
+    def _add(self, addresses: Sequence[str], width: int) -> None:
         numbers = range(len(self.servers) + 1, len(self.servers) + 1 + len(addresses))
         members = [
             ScriptedServer(address, number, str(uuid5(NAMESPACE_DNS, address)))
@@ -127,8 +136,9 @@ class WireFleet:
         primary.read_only = False
         # Those of earlier primaries: replicas have been promoted before.
         primary.past = tuple(f"{uuid5(NAMESPACE_DNS, f'{primary.uuid}/{each}')}:1-5000000" for each in range(2))
-        for replica in members[1:]:
-            self._follow(replica, primary.address, {primary.address: primary})
+        for position, replica in enumerate(members[1:]):
+            source = members[position // width]
+            self._follow(replica, source.address, {source.address: source})
         self.servers.update((each.address, each) for each in members)
 
     def vanish(self, center: int) -> int:

@@ -86,7 +86,7 @@ async def main() -> None:
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     recorder = Recorder(told["host"], told["port"], told["user"], told["password"])
-    fleet = WireFleet(told["instances"], recorder, told.get("cluster_size", 0))
+    fleet = WireFleet(told["instances"], recorder, told["cluster_size"], told["trees"])
     loop = asyncio.get_running_loop()
     with socket.create_server(("0.0.0.0", PORT), backlog=_BACKLOG) as listener:
         server = await loop.create_server(lambda: Session(fleet), sock=listener, backlog=_BACKLOG)

@@ -8,6 +8,7 @@ import statistics
 import tomllib
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+from statistics import median
 from typing import Any, Final
 
 import mdformat
@@ -65,6 +66,9 @@ _NODE_ROWS: Final = {
     "follower_cpu_ms": "of that on followers, ms",
 }
 _DURABILITY_MARKS: Final = {"default": "d", "strict": "s"}
+_READS: Final = {"commands": "commands", "methods": "methods of the API", "pages": "pages of the console"}
+_USUAL_READS: Final = ("stauts", "st<tab>", "status", "status, with a settings file", "topology", "history", "/")
+_SLOWEST_READS: Final = 5
 _FURTHER: Final = {
     "failover RTT_MS=40 DURABILITY=strict": "the outage at your distance; `BEFORE=commit` compares two versions",
     "failover PROFILE=busy": "the outage with 1,000 connections and a write load; needs sysbench",
@@ -104,6 +108,7 @@ def benchmarks_page() -> str:
         *_availability(_where(lines, section="availability")),
         *_idle(_where(lines, section="idle")),
         *_fleet(_where(lines, section="fleet")),
+        *_reads(_where(lines, section="reads")),
     )
 
 
@@ -549,6 +554,48 @@ def _fleet(lines: Sequence[Line]) -> Iterable[str]:
         ),
         map(cells, sorted(_where(lines, metric="start_to_all_published_s"), key=lambda line: line["instances"])),
     )
+
+
+def _reads(lines: Sequence[Line]) -> Iterable[str]:
+    timed = [line for line in lines if "p50" in line]
+    sizes = sorted(_values(timed, "instances"))
+
+    def row(title: str, **facts: object) -> tuple[str, ...]:
+        times = ([line["p50"] for line in _where(timed, instances=size, **facts)] for size in sizes)
+        return title, *(f"{median(seconds):.2f}" if seconds else "" for seconds in times)
+
+    def row_of(line: Line) -> tuple[str, ...]:
+        words, _, condition = line["call"].replace("{", "").replace("}", "").partition(", ")
+        title = {"commands": f"`primacy {words}`", "methods": f"`{words}`", "pages": f"the page `#{words}`"}[
+            line["mode"]
+        ]
+        title = "the first page" if words == "first page" else ", ".join(filter(None, (title, condition)))
+        return row(title, mode=line["mode"], call=line["call"])
+
+    yield "## Commands, the API and the console"
+    yield (
+        "`make bench NAME=reads` times every command and public method that reads, and every page of the console in"
+        " Chromium. One node has a full history: 1,000 recoveries, 10,000 calls in the audit log, 20,000 changes of"
+        " findings and 50,000 events of servers. The large fleet is scripted, and has just been discovered: clusters of"
+        " three, a star of 200, a tree of 70 and a chain of 30. A call about one cluster names the largest, and a list"
+        " of the API asks for 1,000 entries in full."
+    )
+    if not timed:
+        yield "`make benchmarks SECTIONS=reads` adds the figures to this page."
+        return
+    largest = _where(timed, instances=sizes[-1])
+    slowest = sorted(largest, key=lambda line: -line["p50"])[:_SLOWEST_READS]
+    yield _table(
+        ("seconds", *(f"{size:,} servers" for size in sizes)),
+        (
+            *(row(f"median of {len(_where(largest, mode=mode))} {name}", mode=mode) for mode, name in _READS.items()),
+            *(row_of(line) for line in largest if line["call"] in _USUAL_READS and line not in slowest),
+            *map(row_of, slowest),
+        ),
+    )
+    yield f"The last {_SLOWEST_READS} rows are the slowest calls with {sizes[-1]:,} servers."
+    if missing := [f"`{line['call']}` with {line['instances']:,} servers" for line in lines if line not in timed]:
+        yield f"These failed, or took more than a minute: {', '.join(missing)}."
 
 
 def _where(lines: Iterable[Line], **facts: object) -> list[Line]:
