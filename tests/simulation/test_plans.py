@@ -119,7 +119,7 @@ def test_plans_of_a_healthy_cluster_state_what_they_give_up_and_the_command_line
         await plan(f"server replication restart {R2}", TOPOLOGY, request, f"Restart replication on {R2}")
         request, headline = topology_pb2.ResetReplicaRequest(instance=R2), f"Remove the replication channel of {R2}"
         impact = await plan(f"server replication reset {R2}", TOPOLOGY, request, headline, DATA, PROTECTION)
-        assert "not rolled back" in impact.cancellation
+        assert "cannot be undone" in impact.cancellation
         request = topology_pb2.SetReadOnlyRequest(instance=P, read_only=True)
         await plan(f"server read-only {P} on", TOPOLOGY, request, f"On {P}: make it read-only", WRITES)
 

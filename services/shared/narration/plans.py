@@ -9,7 +9,15 @@ from primacy.advice.v1.impact_pb2 import Impact
 from primacy.recovery.v1 import change_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.shared.narration.impact import DATA, PROTECTION, WRITES, as_sentence, give_up, give_up_acknowledgers
+from services.shared.narration.impact import (
+    DATA,
+    PROTECTION,
+    WRITES,
+    as_sentence,
+    give_up,
+    give_up_acknowledgers,
+    gives_up_data,
+)
 from services.shared.narration.loss import count_transactions, describe_transactions
 from services.shared.narration.recoveries import FAILOVERS, name_procedure, narrate, summarize_change, summarize_plan
 from services.shared.topology.gtid import GtidSet
@@ -169,6 +177,8 @@ def describe_change(change: pb.TopologyChange) -> Impact:
             give_up(impact, DATA, last_step.purpose, text)
         case change_pb2.CHANGE_KIND_INJECT_EMPTY if last_step.source:
             give_up(impact, DATA, last_step.purpose, f"The rows of these transactions stay on {server} alone")
+    if gives_up_data(impact):
+        impact.cancellation = "Once it has run, it cannot be undone."
     if change.closes_writes:
         give_up(impact, WRITES, "writes", f"Applications cannot write until you make {server} writable again")
     give_up_acknowledgers(impact, change.lost_protection)

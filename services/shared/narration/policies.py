@@ -75,7 +75,7 @@ def _describe_price(policy: Policy, durability: Durability) -> str:
 
 def _describe_value(policy: Policy, field: str, scope: Scope, *, is_own: bool) -> str:
     value, source = getattr(policy, field), policy.scope_of(field)
-    text = field_text(field, value)
+    text = "never" if field == "degrade_after" and value == timedelta() else field_text(field, value)
     if scope.instance is not None and not is_own:  # The policy of the server's cluster is not known here.
         return "inherited"
     if is_own or value in (None, ()):

@@ -44,7 +44,7 @@ def describe_roll(cluster: str, drains: Iterable[Impact]) -> Impact:
 
 
 def describe_retirement(server: InstanceKey, parts: Iterable[Impact]) -> Impact:
-    cancellation = "It keeps its data, and `primacy add` makes a blank server a member."
+    cancellation = "It keeps running, with its data."
     return _merge(Impact(headline=f"Remove {server} from its cluster for good", cancellation=cancellation), parts)
 
 
@@ -80,7 +80,7 @@ def describe_adoption(
             later = ", and its further writes" if server in writers else ""
             text = f"Gives up {describe_transactions(gtids)} of {server} that {primary} lacks{later}"
         count = None if server in writers else count_transactions(gtids)
-        give_up(impact, DATA, f"abandoned {server}", f"{text}. They stay on {server} until it is rebuilt", count)
+        give_up(impact, DATA, f"abandoned {server}", f"{text}. That data stays on {server} until it is rebuilt", count)
     for server in writers:
         give_up(impact, WRITES, f"writer {server}", f"{server} is made read-only: its clients must write to {primary}")
     if primary != former:

@@ -204,6 +204,7 @@ async def test_plans_of_changes_are_the_same_in_the_console_and_on_the_command_l
         await compare("replication restart {b}", "RestartReplication", b)
         await compare("replication delay {c} 1h", "ChangeDelay", c, delay="3600s")
         await compare("semi-sync {b} --replica off", "SetSemiSync", b, replica_side=False)
+        assert "may lose" in await compare("semi-sync {p} --source off", "SetSemiSync", p, source_side=False)
         with await asyncio.to_thread(p.connect) as session:
             number = session.thread_id()
             await compare(f"kill-query {{p}} {number}", "KillQuery", p, connection_id=number)

@@ -50,7 +50,7 @@ async def test_everyday_requests_state_their_cost_and_their_true_result(
         with subtests.test("a policy that is replaced"):
             await shown(suite, f"policy set {cluster_id} --durability strict --degrade-after 0s --reason test --force")
             replace = f"policy set {cluster_id} --replace --block-period 5m --reason test"
-            assert "degrade-after 0 s -> 5 s (from the fleet)" in await shown(suite, f"{replace} --plan")
+            assert "degrade-after never -> 5 s (from the fleet)" in await shown(suite, f"{replace} --plan")
             code, output = await answering(suite, replace, "n")
             assert (code, "Continue?" in output, "have one copy" in output) == (1, True, True), output
             assert "block-period" not in await shown(suite, "policy list")

@@ -59,7 +59,7 @@ const TAIL = 9;
 /** Return a name without the common domain, and shortened in the middle if there is still no room: names may differ at either end. */
 export function longName(name) {
   const short = shorten(name);
-  return name && h('span', { class: 'long', title: name, 'aria-label': short }, short.length > TAIL + 2 ? [h('span', null, short.slice(0, -TAIL)), short.slice(-TAIL)] : short);
+  return name && h('span', { class: 'long', title: name, 'aria-label': short }, h('span', null, short.slice(0, -TAIL)), short.slice(-TAIL));
 }
 
 /** Return a drain or a downtime with its reason, owner and end. */

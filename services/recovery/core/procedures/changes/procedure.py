@@ -71,6 +71,10 @@ def plan_change(context: ChangeContext) -> ChangePlan:
         plan = _PLANNERS[context.request.kind](context)
     except Refused as refused:
         return context.refuse(refused.refusal, refused.reason)
+    request = context.request
+    ends_wait = request.kind is ChangeKind.SET_SEMI_SYNC and request.source_side is False
+    if ends_wait and request.instance == context.primary and context.instance.semi_sync.source_enabled:
+        return replace(plan, lost_protection="Commits wait for no replica, so a failover may lose acknowledged writes")
     return replace(plan, lost_protection=describe_lost_acknowledgers(context.cluster, _find_leaving(context, plan)))
 
 
