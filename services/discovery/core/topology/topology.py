@@ -108,7 +108,6 @@ class Topology:
         self._stall_detector = StallDetector()
         self._shortfalls: dict[InstanceKey, tuple[Shortfall, ...]] = {}
         self._next_registry_change: datetime | None = None  # When the next downtime begins or ends.
-        self._failure_timeouts: dict[tuple[str, InstanceKey], timedelta] = {}  # Each probe of a primary needs one.
         self._left_over_channels = LeftOverChannels(self._graph, self._get_recorded_primary_uuid)
         self.instances: dict[InstanceKey, Instance] = {}
         self._keys_by_host_name: dict[str, dict[InstanceKey, None]] = {}  # Without IP addresses.
@@ -123,8 +122,8 @@ class Topology:
             self._add_instance(instance)
             self._response_times[instance.key] = instance.reading.last_seen_time or _NEVER
             self._annotations.restore_labels(instance)
-        # The servers whose data center comes from the store. It is discarded when the registry arrives.
         self._unannotated: dict[str, None] = {}
+        # The servers whose data center comes from the store. It is discarded when the registry arrives.
         self._with_stored_site = {instance.key for instance in stored_topology.instances if instance.data_center}
         self.endpoints = Endpoints(self.instances, self.get_reporters)
         self._membership.assign_clusters(set(self.instances))
@@ -470,7 +469,6 @@ class Topology:
         """
         old_registry, self._annotations.registry = self._annotations.registry, registry
         self._next_registry_change = registry.next_change(now)
-        self._failure_timeouts.clear()
         # If no item has changed, a downtime began or ended.
         scopes = set(registry.downtimes) if registry is old_registry else registry.scopes_changed_since(old_registry)
         cluster_ids = self._membership.cluster_ids if FLEET in scopes else {scope.cluster_id for scope in scopes}
@@ -585,9 +583,7 @@ class Topology:
         """Return how long a server may be silent before it counts as failed, or None if the server is unknown."""
         if (instance := self.instances.get(key)) is None:
             return None
-        if (scope := (instance.cluster_id, key)) not in self._failure_timeouts:
-            self._failure_timeouts[scope] = effective_policy(self._annotations.registry, *scope).failure_timeout
-        return self._failure_timeouts[scope]
+        return effective_policy(self._annotations.registry, instance.cluster_id, key).failure_timeout
 
     def is_healthy(self, cluster_id: str) -> bool:
         """Return whether a cluster's primary is writable, the others replicate, and none shows a warning sign."""
