@@ -7,7 +7,7 @@ import itertools
 import random
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from benchmarks.availability.activities import ACTIVITIES
 from benchmarks.availability.cluster import Setup
@@ -38,8 +38,6 @@ class Cell:
         flavor, server_count, durability, *environment = self.setup.values
         return self.activity, self.fault, flavor, server_count, durability, self.rule, *environment
 
-
-_Candidate = TypeVar("_Candidate", Cell, Setup)
 
 SETUPS: Final = tuple(
     setup
@@ -77,7 +75,7 @@ def covering_cells(seed: int) -> list[Cell]:
     return chance.sample(cells, len(cells))
 
 
-def _cover(candidates: Sequence[_Candidate], chance: random.Random) -> list[_Candidate]:
+def _cover[Candidate: (Cell, Setup)](candidates: Sequence[Candidate], chance: random.Random) -> list[Candidate]:
     """Return few of the candidates that together have all their required pairs, by a greedy search."""
     pairs = {candidate: required_pairs(candidate.values) for candidate in chance.sample(candidates, len(candidates))}
     missing, chosen = set().union(*pairs.values()), []

@@ -45,6 +45,7 @@ class Record:
         primary_changes: How often the next write was acknowledged by another server.
         statuses: What a node reported, about once a second.
         person_needed: Why the cell did not end with a healthy cluster; empty = it did.
+        was_rebuilt_on_request: The cell has run the command that `may_need_rebuild` allows.
     """
 
     start_time: float
@@ -57,6 +58,7 @@ class Record:
     primary_changes: int = 0
     statuses: list[tuple[float, ClusterHealth]] = field(default_factory=list)
     person_needed: str = ""
+    was_rebuilt_on_request: bool = False
 
     @property
     def outage_s(self) -> float:

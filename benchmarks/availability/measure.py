@@ -143,6 +143,7 @@ async def _rebuild_if_unproven(cluster: Cluster, record: Record) -> None:
     unproven: list[str] = []
     await await_requirement(require_replication)
     for server in unproven:
+        record.was_rebuilt_on_request = True
         await cluster.command(f"server rebuild {server}")
 
 

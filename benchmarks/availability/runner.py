@@ -96,7 +96,7 @@ def _report(cell: Cell, record: Record, reasons: Sequence[str], seed: int) -> No
         nodes=cell.setup.node_count,
         errors=len(record.errors),
         lost_writes=record.lost_count,
-        person_needed=bool(record.person_needed),
+        person_needed=bool(record.person_needed) or record.was_rebuilt_on_request,
         status_true=is_status_true,
         awaits_servers=must_await_servers(cell),
         failures=reasons,
@@ -104,5 +104,6 @@ def _report(cell: Cell, record: Record, reasons: Sequence[str], seed: int) -> No
         load_average=round(os.getloadavg()[0], 1),
     )
     figures = (f"{record.outage_s:.1f}", len(record.errors), record.lost_count)
-    answers = ("yes" if record.person_needed else "no", "true" if is_status_true else "false")
+    person = "yes" if record.person_needed else "rebuild" if record.was_rebuilt_on_request else "no"
+    answers = (person, "true" if is_status_true else "false")
     progress(_ROW.format(str(cell), *figures, *answers, "\n    ".join(("FAILED", *reasons)) if reasons else "ok"))

@@ -19,7 +19,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.accounts import rebuild_grants
 from lab.eventually import eventually
-from lab.nodes.agent import agent_of
+from lab.nodes.agent import agent_of, reports
 from lab.nodes.operator import Operator, named_shop, suite_of
 from lab.nodes.outcome import ended_of_kind, ended_recovery, is_strict_in_force
 from lab.nodes.suite import Suite
@@ -288,7 +288,7 @@ async def test_primary_that_is_shut_down_under_writes_is_replaced(
 
 
 @pytest.mark.mariadb
-async def test_primary_that_may_start_writable_is_healthy_once_its_agent_keeps_the_option_file(
+async def test_primary_that_may_start_writable_loses_nothing_with_the_option_file_of_its_agent(
     lab: Lab, tmp_path: Path
 ) -> None:
     async with shop_of(lab, tmp_path, "p -> a b", Flavor.MARIADB, starts_writable=True) as shop:
@@ -306,7 +306,12 @@ async def test_primary_that_may_start_writable_is_healthy_once_its_agent_keeps_t
                 )
                 for server in shop.fleet
             ]
-            await shop.until(shop.is_healthy)
+
+            async def has_stored_options() -> bool:
+                return "read_only" in (await reports(shop.suite))[0][p.endpoint].option_file.options
+
+            await shop.until(has_stored_options)
+            await shop.reports(f"{p.endpoint} starts writable")  # The servers of the lab read no option file.
 
             with Writer([p], first_id=10**7) as direct_client:
                 p.kill()

@@ -224,7 +224,7 @@ async def test_failover_loses_nothing_and_the_pair_heals(
 
             if vanishes:
                 primary.reappear()
-            if flavor is Flavor.MARIADB:
+            if vanishes or flavor is Flavor.MARIADB:  # Only a rewind proves that a silent primary has lost nothing.
                 agent.start()
                 outcome = await agent.before_start(primary.port)
                 assert "rewound by" in outcome or "the primary has all its transactions" in outcome, outcome
