@@ -56,7 +56,7 @@ from services.recovery.core.model.errors import (
 from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.operations import Clone, InstallSemiSync, Operation, PersistOptions
 from services.recovery.core.model.plan import Plan, PlanRefusal
-from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, RecoveryOptions
+from services.recovery.core.model.recovery import AUTOMATIC, UNCONDITIONAL, Precondition, Recovery, RecoveryOptions
 from services.recovery.core.model.servers.inventory import describe_restart_risk, why_not_cloned
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
@@ -376,7 +376,10 @@ class Requests:
         primary_donor: bool = False,
         reason: str = "",
     ) -> Recovery:
-        """Start rebuilding a server as a replica in `cluster` (empty: its own); return the registered recovery."""
+        """Start rebuilding a server as a replica in `cluster` (empty: its own); return the registered recovery.
+
+        If primacy is already rebuilding that server by itself, the result is that recovery.
+        """
         if (known := await self._recoveries.requested(request_id, expected.request_digest)) is not None:
             return known
         self._node.require_lease()
@@ -387,6 +390,8 @@ class Requests:
         if self._policies.policy(server.cluster_id).scope_of("mode") == Scope(server.cluster_id):
             self._policies.require(server.cluster_id, server.key)  # The cluster that it leaves has a mode of its own.
         await self._wait_for_durability(cluster_id, server.key, deadline_s)
+        if (running := self._automatic_rebuild(cluster_id, server.key)) is not None:
+            return running
         wait_s = deadline_s - monotonic_s()
         planned = await self.plan_rebuild(instance, cluster, primary_donor=primary_donor)
         if planned.refusal is not None:
@@ -396,7 +401,19 @@ class Requests:
             self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner
         )
         options = self._bind(planned, RecoveryOptions(primary_donor=primary_donor, reason=reason), expected)
-        return await self._start(_with_options(recovery, options), epoch, expected, wait_s)
+        try:
+            return await self._start(_with_options(recovery, options), epoch, expected, wait_s)
+        except RecoveryOpen:
+            if (running := self._automatic_rebuild(cluster_id, server.key)) is None:
+                raise
+            return running
+
+    def _automatic_rebuild(self, cluster_id: str, server: InstanceKey) -> Recovery | None:
+        if (record := self._state.open_record(cluster_id)) is None:
+            return None
+        running = record.recovery
+        is_same = (running.kind, running.failed, running.started_by) == (RecoveryKind.REBUILD, server, AUTOMATIC)
+        return running if is_same and running.end_time is None else None
 
     async def _wait_for_durability(self, cluster_id: str, copied: InstanceKey, deadline_s: float) -> None:
         """Delay the rebuild of `copied` while a change of semi-synchronous settings is pending, until `deadline_s`.
