@@ -1,6 +1,6 @@
 module example.com/follow
 
-go 1.26.8
+go 1.27.0
 
 tool (
 	google.golang.org/grpc/cmd/protoc-gen-go-grpc
