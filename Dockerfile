@@ -1,9 +1,9 @@
 # One image, one command per service: python -m services.<discovery|analysis|recovery|consensus|gateway>.
-ARG PYTHON_IMAGE=python:3.11-slim-bookworm
+ARG PYTHON_IMAGE=python:3.15-slim-trixie
 
 FROM ${PYTHON_IMAGE} AS build
 WORKDIR /src
-RUN python -m venv /opt/uv && /opt/uv/bin/pip install --no-cache-dir --quiet uv==0.13.8
+RUN python -m venv /opt/uv && /opt/uv/bin/pip install --no-cache-dir --quiet uv==0.14.1
 COPY pyproject.toml uv.lock README.md LICENSE ./
 COPY protos protos
 COPY clients/python clients/python

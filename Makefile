@@ -1,21 +1,21 @@
-# Everything a person runs is here; `make help-all` lists it. Needs Linux, Python 3.11 to 3.14 and make.
+# Everything a person runs is here; `make help-all` lists it. Needs Linux, Python 3.15 and make.
 ifneq ($(shell uname -s),Linux)
 ifneq ($(filter-out help help-all setup format protos breaking clean,$(MAKECMDGOALS)),)
-$(error this needs Linux. Use a virtual machine, or a container: docker run --rm -it -v "$$PWD":/src:ro python:3.13 \
+$(error this needs Linux. Use a virtual machine, or a container: docker run --rm -it -v "$$PWD":/src:ro python:3.15 \
   sh -c 'git config --global safe.directory "*" && git clone /src /primacy && make -C /primacy $(MAKECMDGOALS)')
 endif
 endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help help-all audit coverage lint-deploy python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-pythons test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks charts diagrams simulate transcripts simulate-raft mutants guard-mutants rule-mutants simulator-mutants consensus-mutants mutant-seeds chaos faults soak fuzz search release-check release-data release clean
+.PHONY: help help-all audit coverage lint-deploy python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks charts diagrams simulate transcripts simulate-raft mutants guard-mutants rule-mutants simulator-mutants consensus-mutants mutant-seeds chaos faults soak fuzz search release-check release-data release clean
 
-UV_VERSION := 0.13.8
+UV_VERSION := 0.14.1
 API_LINTER_VERSION := 2.1.0
-NFPM_VERSION := 2.48.0
+NFPM_VERSION := 2.49.2
 MATPLOTLIB_VERSION := 3.11.2
 ACTIONLINT_VERSION := 1.7.12
-ANSIBLE_LINT_VERSION := 26.11.0
+ANSIBLE_LINT_VERSION := 27.1.0
 TOOLS := .tools
 UV := $(TOOLS)/bin/uv
 VENV := .venv
@@ -45,14 +45,12 @@ SCRATCH = $(or $(TMPDIR),$(shell test "$$(df -k --output=avail /dev/shm 2>/dev/n
 PYTEST = PYTHONHASHSEED=0 $(BIN)/pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
 SUPPORTED_VERSIONS := mysql-5.7 mysql-8.0 mysql-8.4 mysql-9.7 mariadb-10.11 mariadb-11.8
 VERSIONS ?= $(SUPPORTED_VERSIONS)
-OLDEST_AND_NEWEST_PYTHON := 3.11 3.14
-PYTHONS ?= $(OLDEST_AND_NEWEST_PYTHON)
 
 # Each title, and its targets. The text of a target is the comment after its name.
 HELP := "Try it: demo playground" "Develop: test test-unit format lint docs" "Look further: simulate bench help-all"
 help-all: HELP := "Try it: demo playground examples" \
   "Develop: setup format lint lint-api lint-deploy breaking docs site clean" \
-  "Test: test test-unit test-full test-versions test-pythons test-compose test-install test-helm coverage lab stores" \
+  "Test: test test-unit test-full test-versions test-compose test-install test-helm coverage lab stores" \
   "Search for faults: simulate transcripts faults soak mutants mutant-seeds search" \
   "Search for faults in consensus alone: simulate-raft chaos fuzz" \
   "Measure and draw: bench benchmarks charts diagrams console-picture demo-picture" \
@@ -111,7 +109,7 @@ format: setup ## Format the code
 lint: setup breaking ## ruff, mypy --strict, import-linter, raw readings, deptry, buf, mdformat
 	@echo "==> ruff"; $(BIN)/ruff format --check . && $(BIN)/ruff check .
 	@echo "==> mypy"; $(BIN)/mypy
-	@echo "==> import-linter"; $(BIN)/lint-imports --config .importlinter.toml
+	@echo "==> import-linter"; $(BIN)/lint-imports .importlinter.toml
 	@echo "==> raw readings"; $(PYTHON) -m tests.ci.raw_readings
 	@echo "==> deptry"; $(BIN)/deptry services
 	@echo "==> buf lint"; cd protos && ../$(BIN)/buf lint
@@ -170,12 +168,6 @@ test-versions: setup lab stores ## Run the tests on real servers on each support
 	  env $$choice TMPDIR=$(SCRATCH) $(PYTEST) -m $$flavor $(TESTS) || failed="$$failed $$version"; \
 	done; test -z "$$failed" || { echo "failed on:$$failed" >&2; exit 1; }
 
-test-pythons: setup ## Run `make test` on the oldest and the newest Python, from conda-forge: make test-pythons [PYTHONS=3.14] [TESTS=path]
-	@for version in $(PYTHONS); do echo "==> make test on Python $$version"; \
-	  python=$$($(PYTHON) -m lab install-python $$version) && \
-	  UV_PYTHON=$$python $(MAKE) --no-print-directory test VENV=build/python-$$version || exit; \
-	done
-
 test-compose: setup ## Run the staging tutorial, and the example project on MySQL 8.0 and MariaDB; needs Docker [COMPOSE="docker compose"]
 	@$(PYTHON) -m tests.staging $(COMPOSE)
 	@$(PYTHON) -m tests.staging_included $(COMPOSE)
@@ -214,7 +206,7 @@ bench: setup default-lab ## Measure: make bench NAME=failover [RUNS=10]; without
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m $(if $(BEFORE),benchmarks.checkouts $(NAME),benchmarks.$(NAME))
 
 benchmarks: RUNS = 3
-benchmarks: setup default-lab ## Measure on an idle machine, as root, and write docs/concepts/benchmarks.md [RUNS=3] [FULL=1] [SECTIONS=outages,node,fleet,availability,reads]
+benchmarks: setup default-lab ## Measure on an idle machine, as root, and write docs/concepts/benchmarks.md [RUNS=3] [FULL=1] [SECTIONS=alternatives,commits,outages,node,idle,fleet,availability,reads]
 	@TMPDIR=$(SCRATCH) RUNS=$(RUNS) $(PYTHON) -m benchmarks.publish
 	@$(MAKE) --silent charts
 
@@ -310,7 +302,7 @@ test-helm: setup default-lab ## Run the Helm chart under kubelets through a roll
 require-unreleased = grep -qxF "\#\# $(1) (unreleased)" CHANGELOG.md || { echo "CHANGELOG.md has no section '$(1) (unreleased)'" >&2; exit 1; }
 
 RELEASE_RECORD = .ci/release/$(VERSION).jsonl
-RELEASE_CHECK = $(PYTHON) -m tests.ci.release $(RELEASE_RECORD) --versions $(SUPPORTED_VERSIONS) --pythons $(OLDEST_AND_NEWEST_PYTHON) \
+RELEASE_CHECK = $(PYTHON) -m tests.ci.release $(RELEASE_RECORD) --versions $(SUPPORTED_VERSIONS) \
   --targets lint lint-api lint-deploy site test test-full mutants examples pools test-install test-compose test-helm soak
 
 release-check: setup ## Run all that a release needs and has not passed yet: make release-check VERSION=1.0.0 [STAGES="test-helm mysql-8.0"]

@@ -107,7 +107,7 @@ services:
     build:
       context: .
       args:
-        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim-bookworm}
+        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.15-slim-trixie}
     command: ["sleep", "infinity"]
     init: true
     environment:
@@ -128,7 +128,7 @@ services:
       context: compose
       dockerfile: haproxy.Dockerfile
       args:
-        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim-bookworm}
+        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.15-slim-trixie}
     command: ["haproxy", "-W", "-db", "-f", "/etc/primacy-tls/haproxy.cfg"]
     restart: unless-stopped
     # A new container has another host name and address. Without this, primacy would report the former one as silent.

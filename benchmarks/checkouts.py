@@ -15,11 +15,13 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.report import EXIT_TARGET_MISSED, progress
+from lab import conda
 from lab.cache import cache_directory
 from lab.nodes.forked import REPOSITORY
 
 _COMPARING: Final = ("node", "compose")
 """Benchmarks that need only `primacy up` or the Compose files of another commit, and compare by themselves."""
+_LAST_UNPINNED_PYTHON: Final = "3.14"
 
 
 def commit_of(revision: str) -> str:
@@ -40,7 +42,7 @@ def checkouts(before: str) -> dict[str, Path]:
 
 
 def checkout_of(revision: str) -> Path:
-    """Return a directory below `build` with the files of a commit, and its packages for this interpreter."""
+    """Return a directory below `build` with the files of a commit, and its packages."""
     directory = REPOSITORY / "build/checkouts" / commit_of(revision)
     if not (directory / ".venv/.complete").exists():
         progress(f"installing {directory.name} into {directory}")
@@ -54,12 +56,21 @@ def checkout_of(revision: str) -> Path:
             "--locked",
             "--compile-bytecode",
             "--python",
-            Path(sys.executable).resolve(),
+            _python_for(directory),
         )
         subprocess.run(sync, cwd=directory, env={**os.environ, "UV_PROJECT_ENVIRONMENT": ".venv"}, check=True)
-        subprocess.run((sys.executable, "-m", "compileall", "-q", "services"), cwd=directory, check=True)
+        subprocess.run(
+            (directory / ".venv/bin/python", "-m", "compileall", "-q", "services"), cwd=directory, check=True
+        )
         (directory / ".venv/.complete").touch()
     return directory
+
+
+def _python_for(checkout: Path) -> Path:
+    """Return an interpreter that the locked packages of a checkout have wheels for."""
+    pinned = checkout / ".python-version"
+    version = pinned.read_text(encoding="ascii").strip() if pinned.exists() else _LAST_UNPINNED_PYTHON
+    return conda.find_program(f"python{version}", f"python={version}")
 
 
 def measured(name: str, environment: Mapping[str, str], before: str = "") -> Iterator[dict[str, object]]:

@@ -60,7 +60,7 @@ async def _serve(own: Certificate, *, has_front: bool) -> tuple[GrpcServer, int]
     settings = ServiceSettings(tls_cert_file=own.cert, tls_key_file=own.key, tls_ca_file=own.ca)
     trust = trust_of(settings, trust_state({}, bearer_token("shop", "viewer", _TOKEN)))
     server = GrpcServer(settings, "recovery.primacy", {}, (_SERVICE,), trust=trust, admits_tokens=has_front)
-    methods = {_METHOD: grpc.unary_unary_rpc_method_handler(respond)}
+    methods: dict[str, grpc.RpcMethodHandler[bytes, bytes]] = {_METHOD: grpc.unary_unary_rpc_method_handler(respond)}
     server.grpc.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(_SERVICE, methods)])
     port = server.listen("127.0.0.1:0")
     await server.start()
@@ -72,7 +72,7 @@ def _time_calls_ms(ca_file: Path, port: int, certificate: Certificate | None) ->
     metadata = () if own else (("authorization", f"Bearer {_TOKEN}"),)
     credentials, times_ms = grpc.ssl_channel_credentials(ca_file.read_bytes(), *own), []
     with grpc.secure_channel(f"127.0.0.1:{port}", credentials, (("grpc.enable_http_proxy", 0),)) as channel:
-        call = channel.unary_unary(f"/{_SERVICE}/{_METHOD}")
+        call: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(f"/{_SERVICE}/{_METHOD}")
         for _ in range(_CALLS):
             began_s = time.perf_counter()
             call(b"", metadata=metadata, timeout=30)

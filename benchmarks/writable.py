@@ -55,7 +55,7 @@ class WritableWatch:
                 with connection.cursor() as cursor:
                     cursor.execute("SELECT @@global.read_only AS read_only")
                     row = cursor.fetchone()
-            except (pymysql.err.MySQLError, OSError):
+            except pymysql.err.MySQLError, OSError:
                 connection = None
                 continue
             if row is not None and not int(row["read_only"]):

@@ -58,7 +58,7 @@ services:
       context: .
       dockerfile: haproxy.Dockerfile
       args:
-        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim-bookworm}
+        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.15-slim-trixie}
     extends: {file: tools.yaml, service: haproxy}
     restart: unless-stopped
     depends_on: {routes: {condition: service_completed_successfully}}
@@ -72,7 +72,7 @@ services:
     build:
       context: ..
       args:
-        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim-bookworm}
+        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.15-slim-trixie}
     environment: {PRIMACY_NODES: node1}
     volumes: ["cli:/var/lib/primacy"]
     healthcheck: *healthcheck

@@ -31,20 +31,22 @@ _CACHE: Final = _ROOT / ".cache" / "packages"
 _UV: Final = _ROOT / ".tools" / "bin" / "uv"
 _PREFIX: Final = "/opt/primacy"
 _PYTHON: Final = Path("bin/python3")
-_LIBRARY: Final = Path("lib/python3.11")
+_LIBRARY: Final = Path("lib/python3.15")
 _GLIBC: Final = "2.28"
 """The oldest C library that the packages run on, as in nfpm.yaml."""
 
 _CONDA_PACKAGES: Final = {
-    "python": "3.11.17",
+    "python": "3.15.1",
     "bzip2": "1.0.8",
     "libexpat": "2.8.5",
     "libffi": "3.7.0",
     "liblzma": "5.8.3",
+    "libmpdec": "4.0.0",
     "libsqlite": "3.54.1",
     "libuuid": "2.42.4",
     "libzlib": "1.3.2",
     "openssl": "3.6.5",
+    "zstd": "1.5.7",
 }
 """From conda-forge. The other dependencies of its Python, such as Tk and readline, serve modules that nothing uses."""
 
@@ -60,16 +62,15 @@ class Architecture:
 
 
 _AMD64: Final = Architecture("amd64", "x86_64", "linux-64", _CONDA_PACKAGES)
-# Python 3.11.15 needs libffi 3.5, and the build of SQLite 3.53.4 would add ICU to the package.
-_ARM64_VERSIONS: Final = {"python": "3.11.15", "libffi": "3.5.2", "libsqlite": "3.52.0"}
-_ARM64: Final = Architecture("arm64", "aarch64", "linux-aarch64", _CONDA_PACKAGES | _ARM64_VERSIONS)
+_ICU: Final = {"icu": "78.3"}  # The only build of that SQLite for arm64 is linked with it.
+_ARM64: Final = Architecture("arm64", "aarch64", "linux-aarch64", _CONDA_PACKAGES | _ICU)
 ARCHITECTURES: Final = {architecture.name: architecture for architecture in (_AMD64, _ARM64)}
 
 _UNUSED: Final = (
     *("compiler_compat", "conda-meta", "include", "man", "share", "ssl", "CACHEDIR.TAG", "*.txt", "**/__pycache__"),
     *("lib/*.a", "lib/libpython*", "lib/cmake", "lib/pkgconfig", f"{_LIBRARY}/config-*"),
-    *(f"{_LIBRARY}/{module}" for module in ("ensurepip", "idlelib", "lib2to3", "test", "tkinter", "turtledemo")),
-    *(f"{_LIBRARY}/lib-dynload/{module}*" for module in ("_crypt", "_curses", "_test", "_tkinter", "nis", "readline")),
+    *(f"{_LIBRARY}/{module}" for module in ("ensurepip", "idlelib", "test", "tkinter", "turtledemo")),
+    *(f"{_LIBRARY}/lib-dynload/{module}*" for module in ("_curses", "_test", "_tkinter", "readline")),
 )
 
 

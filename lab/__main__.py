@@ -3,7 +3,6 @@
 python -m lab install                     installs the servers that tests use
 python -m lab install --default           installs one version of each flavour, for the demo
 python -m lab install-stores              installs the other programs that tests need
-python -m lab install-python 3.14         installs that Python, and prints its path
 python -m lab up "p -> r1 r2(r3)"         runs a topology until interrupted
 """
 
@@ -18,7 +17,6 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from lab import conda
 from lab.browser import find_browser
 from lab.clock import COMPILER
 from lab.distribution import FURTHER_VERSIONS, find_distribution
@@ -40,8 +38,6 @@ def main(arguments: list[str]) -> int:
             _install(() if options.default else FURTHER_VERSIONS)
         elif options.command == "install-stores":
             _install_stores()
-        elif options.command == "install-python":
-            sys.stdout.write(f"{conda.find_program(f'python{options.version}', f'python={options.version}')}\n")
         else:
             asyncio.run(_up(options.topology, Flavor(options.flavor), options.version, semi_sync=options.semi_sync))
     except (LabError, InvalidTopology) as error:
@@ -56,8 +52,6 @@ def _parser() -> argparse.ArgumentParser:
     install = commands.add_parser("install", help="install the servers that tests use into the lab's cache")
     install.add_argument("--default", action="store_true", help="only one version of MySQL and one of MariaDB")
     commands.add_parser("install-stores", help="install the other programs that tests need into the lab's cache")
-    python = commands.add_parser("install-python", help="install a Python into the lab's cache, and print its path")
-    python.add_argument("version", help="such as 3.14")
     up = commands.add_parser("up", help="run a topology until interrupted")
     up.add_argument("topology", help="such as 'p@east -> r1 r2@west(r3)'")
     up.add_argument("--flavor", choices=[flavor.value for flavor in Flavor], default=Flavor.MYSQL.value)

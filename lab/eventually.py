@@ -6,16 +6,14 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar, overload
-
-T = TypeVar("T")
+from typing import Final, overload
 
 _FIRST_PAUSE_S: Final = 0.002
 _MAX_PAUSE_S: Final = 0.05
 
 
 @overload
-async def eventually(
+async def eventually[T](
     condition: Callable[[], Awaitable[T]],
     *,
     within: float,
@@ -23,14 +21,14 @@ async def eventually(
     retry_on: type[Exception] | tuple[type[Exception], ...] = (),
 ) -> T: ...
 @overload
-async def eventually(
+async def eventually[T](
     condition: Callable[[], T],
     *,
     within: float,
     message: str | Callable[[], object] = "",
     retry_on: type[Exception] | tuple[type[Exception], ...] = (),
 ) -> T: ...
-async def eventually(
+async def eventually[T](
     condition: Callable[[], T | Awaitable[T]],
     *,
     within: float,
@@ -77,7 +75,7 @@ class _Unanswered(Exception):
     """The deadline passed while the condition was being asked."""
 
 
-async def _ask(condition: Callable[[], T | Awaitable[T]], timeout_s: float) -> T:
+async def _ask[T](condition: Callable[[], T | Awaitable[T]], timeout_s: float) -> T:
     answer = condition()
     if not inspect.isawaitable(answer):
         return answer

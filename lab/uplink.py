@@ -46,7 +46,7 @@ class Uplink:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             head = await reader.readuntil(b"\r\n\r\n")
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             writer.close()
             return
         method, target, _ = head.split(b"\r\n", 1)[0].decode("ascii").split(" ")

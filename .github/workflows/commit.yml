@@ -23,16 +23,11 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/make
         with:
           arguments: test
-          python: ${{ matrix.python }}
 
   test-full:
     runs-on: ubuntu-24.04

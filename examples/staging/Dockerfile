@@ -1,4 +1,4 @@
-ARG PYTHON_IMAGE=python:3.11-slim-bookworm
+ARG PYTHON_IMAGE=python:3.15-slim-trixie
 
 FROM ${PYTHON_IMAGE}
 RUN python -m venv /opt/app && /opt/app/bin/pip install --no-cache-dir --quiet "pymysql[rsa]>=1.1,<2"

@@ -11,7 +11,7 @@ services:
     build:
       context: .
       args:
-        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim-bookworm}
+        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.15-slim-trixie}
     init: true
     environment: {DB_HOST: haproxy, DB_PORT: 3306, DB_USER: app, DB_PASSWORD: staging-only, DB_NAME: app}
     depends_on:

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapp
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from lab import Account, Flavor, parse_topology
 from lab.accounts import rebuild_grants
@@ -42,7 +42,6 @@ _SERVER_IDS: Final = range(11, 20)
 """Also the last part of their addresses."""
 _WORKSTATION: Final = "10.9.0.1"
 START_S: Final = 90.0
-_T = TypeVar("_T")
 
 
 def require_privileges() -> None:
@@ -165,7 +164,7 @@ class Sites:
 
         return (await eventually(attempt, within=START_S, message=f"primacy {line}")).out
 
-    async def call(self, method: Callable[[Api], Awaitable[_T]]) -> _T:
+    async def call[T](self, method: Callable[[Api], Awaitable[T]]) -> T:
         """Return the response of any node, or raise `NodeUnavailable`."""
         errors = []
         for node in self.nodes:

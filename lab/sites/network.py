@@ -7,7 +7,6 @@ addresses, and the kernel removes everything when the processes end.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import itertools
 import os
 import socket
@@ -30,9 +29,7 @@ _ROUTER: Final = "10.0.0.1"
 _IPV6_ROUTER: Final = "fe80::1"
 _ETH_P_ALL: Final = 3
 _SO_RCVBUFFORCE: Final = 33
-_CLONE_NEWNET: Final = 0x40000000
 _CURRENT: Final = "/proc/thread-self/ns/net"
-_LIBC: Final = ctypes.CDLL(None, use_errno=True)  # `os.setns` needs Python 3.12.
 
 
 def address(site: str, number: int) -> str:
@@ -63,7 +60,7 @@ class Host:
         self.name = ""
         self.etc: Path | None = None
         with _restoring_namespace():
-            _check(_LIBC.unshare(_CLONE_NEWNET))
+            os.unshare(os.CLONE_NEWNET)
             self._descriptor = os.open(_CURRENT, os.O_RDONLY)
         self.namespace = f"/proc/{os.getpid()}/fd/{self._descriptor}"
 
@@ -75,7 +72,7 @@ class Host:
     def entered(self) -> Iterator[None]:
         """Put the sockets and processes that this thread creates on the host. The block must not await."""
         with _restoring_namespace():
-            _check(_LIBC.setns(self._descriptor, _CLONE_NEWNET))
+            os.setns(self._descriptor, os.CLONE_NEWNET)
             yield
 
     def configure(self, *commands: str, ipv6: bool = False) -> None:
@@ -268,9 +265,4 @@ def _restoring_namespace() -> Iterator[None]:
         try:
             yield
         finally:
-            _check(_LIBC.setns(original.fileno(), _CLONE_NEWNET))
-
-
-def _check(result: int) -> None:
-    if result != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+            os.setns(original, os.CLONE_NEWNET)

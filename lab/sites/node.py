@@ -14,7 +14,7 @@ import ssl
 import threading
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf import json_format
 from google.protobuf.message import Message
@@ -34,7 +34,6 @@ SERVICE_USER: Final = 65534
 SERVICES: Final = {"discovery": 14051, "analysis": 14052, "recovery": 14053, "consensus": 14054, "gateway": 14056}
 
 _FEED_LINES: Final = 8
-_ResponseT = TypeVar("_ResponseT", bound=Message)
 
 
 class NodeUnavailable(Exception):
@@ -218,7 +217,7 @@ class Api:
         response = await self._call("GroupService/GetStatus", consensus_pb2.GetStatusResponse())
         return response.role == consensus_pb2.ROLE_LEADER
 
-    async def _call(self, method: str, response: _ResponseT, **request: object) -> _ResponseT:
+    async def _call[ResponseT: Message](self, method: str, response: ResponseT, **request: object) -> ResponseT:
         path = f"/{response.DESCRIPTOR.file.package}.{method}"
         body = await asyncio.to_thread(self._post, path, json.dumps(request))
         return json_format.Parse(body, response)

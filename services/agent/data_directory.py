@@ -160,7 +160,7 @@ def _entries(directory: Path) -> list[Path]:
     """Return the entries of a directory; none for a file, a dropped database, or root's `lost+found`."""
     try:
         return list(directory.iterdir())
-    except (NotADirectoryError, FileNotFoundError, PermissionError):
+    except NotADirectoryError, FileNotFoundError, PermissionError:
         return []
 
 

@@ -70,7 +70,7 @@ class OptionFile:
             request = msgspec.json.decode(_read_untrusted(self.request_file), type=Request)
         except FileNotFoundError:
             return Request(self.installed())
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeError, RecursionError:
             raise Refused(f"{self.request_file} is damaged; delete it") from None
         _require_permitted(request.options)
         return request

@@ -175,7 +175,7 @@ def _threads(pid: int) -> list[int]:
     """Return the threads of a process, oldest first."""
     try:
         return list(map(int, os.listdir(f"/proc/{pid}/task")))  # noqa: PTH208
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return []
 
 
@@ -187,7 +187,7 @@ def _stat(pid: int, thread: int) -> list[bytes]:
             return os.read(descriptor, 2048).rpartition(b")")[2].split()
         finally:
             os.close(descriptor)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return []
 
 

@@ -128,7 +128,7 @@ class ReplicationSource:
             client.connection.settimeout(max(self._deadline_s - time.monotonic(), 0) + _LOGIN_S)
             while (request := client.receive(_MAX_REQUEST))[0] != _QUIT:
                 self._respond(client, request)
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             pass
         except (Refused, OSError, LookupError, struct.error) as error:
             log.warning("agent.client_refused", extra={"address": address, "problem": str(error)})

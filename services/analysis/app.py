@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Ite
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from primacy.analysis.v1.analysis_pb2 import ADVICE_SEVERITY_CRITICAL, LostDataCenter, PreflightResponse
 from primacy.consensus.v1 import journal_pb2
@@ -42,7 +42,6 @@ from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 ChangePage = tuple[Sequence[FindingChange], str]
 
@@ -359,7 +358,7 @@ class AnalysisApp:
         changes = self._analyst.changelog.changes(cluster_id, instance)
         return page_of(changes, lambda change: (-change.number,), page_size, page_token)
 
-    def watch_findings(self) -> AsyncGenerator[FindingChanges | None, None]:
+    def watch_findings(self) -> AsyncGenerator[FindingChanges | None]:
         """Yield all current findings once there is a snapshot, then every change, and None after a second without one.
 
         Ends when the service stops.
@@ -369,11 +368,11 @@ class AnalysisApp:
         """
         return self._watch(self._watchers, self._analyst.everything)
 
-    def watch_votes(self) -> AsyncGenerator[VoteChanges | None, None]:
+    def watch_votes(self) -> AsyncGenerator[VoteChanges | None]:
         """Yield the votes of this node on all instances, then every change; otherwise as `watch_findings`."""
         return self._watch(self._vote_watchers, lambda: self._analyst.votes.everything(self._clock()))
 
-    async def _watch(self, watchers: Watchers[T], everything: Callable[[], T]) -> AsyncGenerator[T | None, None]:
+    async def _watch[T](self, watchers: Watchers[T], everything: Callable[[], T]) -> AsyncGenerator[T | None]:
         await self._synced.wait()
         if not self._analyst.synced:
             return

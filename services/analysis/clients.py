@@ -70,7 +70,7 @@ class DiscoveryClient:
         except grpc.aio.AioRpcError as error:
             raise DependencyUnavailable(self._name, transport_message(error)) from None
 
-    async def watch(self) -> AsyncGenerator[TopologyEvent, None]:
+    async def watch(self) -> AsyncGenerator[TopologyEvent]:
         """Yield a snapshot, then changes and keep-alives; after a broken stream, only missed changes if possible."""
         call = self._stub.WatchTopology(self._follower.request())
         async with aclosing(follow(call, self._name, self._silence)) as messages:
@@ -168,7 +168,7 @@ class PeerClients:
         self._node = node
         self._silence = longest_silence
 
-    async def watch(self, endpoint: str) -> AsyncGenerator[PeerMessage, None]:
+    async def watch(self, endpoint: str) -> AsyncGenerator[PeerMessage]:
         stub = verdict_pb2_grpc.VerdictServiceStub(self.membership.channel(endpoint))
         call = stub.WatchVerdicts(verdict_pb2.WatchVerdictsRequest(node=self._node))
         async with aclosing(follow(call, f"analysis at {endpoint}", self._silence)) as messages:

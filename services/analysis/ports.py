@@ -14,7 +14,7 @@ from services.shared.topology.key import InstanceKey
 class TopologySource(Protocol):
     """Provides the topology."""
 
-    def watch(self) -> AsyncGenerator[TopologyEvent, None]:
+    def watch(self) -> AsyncGenerator[TopologyEvent]:
         """Yield a snapshot, then every change and keep-alive messages."""
 
     async def inspect(self, cluster_id: str) -> discovery_pb2.InspectResponse:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from services.consensus.core.errors import CommandTooLarge, MemberDoesNotLead, OutcomeUnknown, Overloaded
 from services.consensus.core.raft.model import NO_MEMBER, RaftMember, RaftRole
@@ -22,8 +22,6 @@ from services.consensus.member_view import ChangeSignal
 from services.consensus.pending import MemberChangeRefused, NotLeading, Outcome
 from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, DomainError, NoLeader, RecoveryUnknown
-
-T = TypeVar("T")
 
 RETRY_SOON_MS: Final = 50
 
@@ -118,7 +116,7 @@ class ConsensusApp:
 
     # Writes.
 
-    async def ask(self, kind: type[T], command: Command) -> T:
+    async def ask[T](self, kind: type[T], command: Command) -> T:
         """Commit a command and return its result, or raise a `DomainError`, whose class identifies the problem."""
         result = await self.propose(command)
         assert isinstance(result, kind), "each command has one type of result"

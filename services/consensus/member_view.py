@@ -34,7 +34,6 @@ class ChangeSignal:
             return True
         self._event = event = self._event or asyncio.Event()
         try:
-            # Not `wait_for`: in Python 3.11 it can swallow a cancellation.
             async with asyncio.timeout(within_s):
                 await event.wait()
         except TimeoutError:

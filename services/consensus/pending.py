@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from services.consensus.core.errors import CommandTooLarge, OutcomeUnknown, Overloaded
 from services.consensus.core.raft.events import Proposed
@@ -174,10 +174,7 @@ class PendingProposals:
             yield from together
 
 
-T = TypeVar("T")
-
-
-class PendingRequests(Generic[T]):
+class PendingRequests[T]:
     """Pending requests of one kind, by the waiter id that links an event to its answer."""
 
     def __init__(self) -> None:

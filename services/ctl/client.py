@@ -17,7 +17,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 import grpc
 from primacy.analysis.v1 import analysis_pb2_grpc
@@ -47,7 +47,7 @@ from primacy.recovery.v1 import (
 from services.ctl.call_failure import delay_text, describe
 from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import union
-from services.ctl.output import ListT, PageT, all_pages
+from services.ctl.output import ListRequest, Page, all_pages
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.config.values import ALL_SERVICES, config_path
@@ -61,16 +61,13 @@ if TYPE_CHECKING:
 SETTINGS_PREFIX: Final = "PRIMACY_CTL_"
 """Prefix of the variables of the command line."""
 
-T = TypeVar("T")
-StubT = TypeVar("StubT")
-RequestT = TypeVar("RequestT")
-Method = Callable[[StubT], grpc.aio.UnaryUnaryMultiCallable[RequestT, T]]
+type Method[StubT, RequestT, T] = Callable[[StubT], grpc.aio.UnaryUnaryMultiCallable[RequestT, T]]
 """Selects a method from its stub: `lambda stub: stub.GetStatus`."""
-StreamMethod = Callable[[StubT], grpc.aio.UnaryStreamMultiCallable[RequestT, T]]
+type StreamMethod[StubT, RequestT, T] = Callable[[StubT], grpc.aio.UnaryStreamMultiCallable[RequestT, T]]
 
 
 @dataclass(frozen=True, slots=True)
-class Call(Generic[T]):
+class Call[T]:
     """A call that can be made to any node; `make` needs a channel and a timeout in seconds."""
 
     service: Service
@@ -79,7 +76,7 @@ class Call(Generic[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class StreamCall(Generic[T]):
+class StreamCall[T]:
     """A stream that can be opened on a channel to any node."""
 
     service: Service
@@ -89,13 +86,15 @@ class StreamCall(Generic[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class Api(Generic[StubT]):
+class Api[StubT]:
     """The methods of one gRPC service, and the service of a node that provides them."""
 
     service: Service
     stub: Callable[[grpc.aio.Channel], StubT]
 
-    def call(self, method: Method[StubT, RequestT, T], request: RequestT, *, passed_on: bool = True) -> Call[T]:
+    def call[RequestT, T](
+        self, method: Method[StubT, RequestT, T], request: RequestT, *, passed_on: bool = True
+    ) -> Call[T]:
         """Return a call of a method; without `passed_on`, the node must answer it itself instead of forwarding it."""
         metadata = () if passed_on else (NEVER,)
         return Call(
@@ -104,7 +103,7 @@ class Api(Generic[StubT]):
             request,
         )
 
-    def stream(self, method: StreamMethod[StubT, RequestT, T], request: RequestT) -> StreamCall[T]:
+    def stream[RequestT, T](self, method: StreamMethod[StubT, RequestT, T], request: RequestT) -> StreamCall[T]:
         """Return a stream of a method."""
         return StreamCall(self.service, lambda channel: method(self.stub(channel))(request))
 
@@ -284,7 +283,7 @@ class _Backoff:
 
 
 @dataclass(frozen=True, slots=True)
-class NodeResult(Generic[T]):
+class NodeResult[T]:
     """Result of a call to one node: a value or an error."""
 
     node: NodeAddress
@@ -323,7 +322,7 @@ class Suite:
             self._channels[endpoint] = open_ctl_channel(endpoint, self.settings)
         return self._channels[endpoint]
 
-    async def at(self, endpoint: str, call: Call[T]) -> T:
+    async def at[T](self, endpoint: str, call: Call[T]) -> T:
         """Make one call to one endpoint, or raise `CallFailed`."""
         try:
             response = await call.make(self.channel(endpoint), self.timeout_s)
@@ -369,7 +368,7 @@ class Suite:
         results = [call.result() for call in calls if call not in pending]
         return {result.node: result.value for result in results if result.value is not None}
 
-    async def first(self, call: Call[T], nodes: Sequence[NodeAddress] = ()) -> T:
+    async def first[T](self, call: Call[T], nodes: Sequence[NodeAddress] = ()) -> T:
         """Return the first response to a read-only call from `nodes`, by default the current ones, or raise `CtlError`.
 
         If no node is current, any may respond, with a warning: old data is of use during an outage.
@@ -390,25 +389,25 @@ class Suite:
                 return response
         raise NoNodeResponds(tuple(failures)).described()
 
-    async def all(
+    async def all[StubT, ListT: ListRequest, PageT: Page](
         self, api: Api[StubT], method: Method[StubT, ListT, PageT], request: ListT, *, from_leader: bool = False
     ) -> PageT:
         """Return all pages of a list as one, from the first node that responds or the leader, or raise `CtlError`."""
         ask = self.leader if from_leader else self.first
         return await all_pages(lambda page: ask(api.call(method, page)), request)
 
-    async def every(self, call: Call[T], nodes: Sequence[NodeAddress] = ()) -> list[NodeResult[T]]:
+    async def every[T](self, call: Call[T], nodes: Sequence[NodeAddress] = ()) -> list[NodeResult[T]]:
         """Call all nodes concurrently and return their results in order."""
         return list(await asyncio.gather(*(self._answer(call, node) for node in nodes or self.nodes)))
 
-    async def _answer(self, call: Call[T], node: NodeAddress) -> NodeResult[T]:
+    async def _answer[T](self, call: Call[T], node: NodeAddress) -> NodeResult[T]:
         try:
             value = await self.at(node.endpoint(call.service), call)
         except CallFailed as failure:
             return NodeResult(node, None, failure.described())
         return NodeResult(node, value, None)
 
-    async def leader(self, call: Call[T], *, is_repeatable: bool = True) -> T:
+    async def leader[T](self, call: Call[T], *, is_repeatable: bool = True) -> T:
         """Return the leader's response, or raise `CtlError`.
 
         The same request is sent again while the obstacle may pass. So it must be idempotent, have a request id, or be
@@ -435,7 +434,7 @@ class Suite:
             failure.is_transient or (failure.is_disconnected and self._was_connected) for failure in failed.failures
         )
 
-    async def _follow_leader(self, call: Call[T], nodes: Sequence[NodeAddress], *, is_repeatable: bool) -> T:
+    async def _follow_leader[T](self, call: Call[T], nodes: Sequence[NodeAddress], *, is_repeatable: bool) -> T:
         """Ask each node at most once, continuing with the leader that a refusal names."""
         queue = [node.endpoint(call.service) for node in nodes]
         failures: dict[str, CallFailed] = {}
@@ -465,7 +464,7 @@ class Suite:
                     await channel.wait_for_state_change(state)
         return channel.get_state() is states.TRANSIENT_FAILURE
 
-    async def watch(self, stream: StreamCall[T], *, own_work: bool = False) -> AsyncIterator[T]:
+    async def watch[T](self, stream: StreamCall[T], *, own_work: bool = False) -> AsyncIterator[T]:
         """Yield the messages of a stream; when its node fails or is cut off, continue with that of the next node.
 
         The stream of another node starts with a snapshot again, so messages may be repeated.
@@ -519,7 +518,7 @@ class Suite:
             return False
         return node not in (await self.current() or (node,))
 
-    async def stream_at(self, endpoint: str, stream: StreamCall[T]) -> AsyncGenerator[T]:
+    async def stream_at[T](self, endpoint: str, stream: StreamCall[T]) -> AsyncGenerator[T]:
         """Yield the messages of a stream from one endpoint, or raise `CallFailed`."""
         where = f"{stream.service.label} at {endpoint}"
         call = stream.open(self.channel(endpoint))

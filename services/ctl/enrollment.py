@@ -102,7 +102,7 @@ def _pinned_authority(node: NodeAddress, pin: bytes) -> bytes:
     try:
         # Encoded again, because OpenSSL would also trust blocks that the pin does not cover ("TRUSTED CERTIFICATE").
         authority = b"".join(root.public_bytes(Encoding.PEM) for root in x509.load_pem_x509_certificates(offered))
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         authority = b""
     if not authority or authority_pin(authority) != pin:
         raise CtlError(

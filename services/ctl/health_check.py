@@ -61,5 +61,5 @@ def http_health(endpoint: str, timeout_s: float, tls: ssl.SSLContext | None = No
             connection.request("GET", "/health")
             with connection.getresponse() as response:
                 return SERVING if response.status == http.client.OK else NOT_SERVING
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return UNREACHABLE

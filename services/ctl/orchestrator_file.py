@@ -11,14 +11,12 @@ import re
 import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from services.recovery.core.model.hooks import PLACEHOLDERS
 from services.shared.registry.policy import option_name
 from services.shared.runtime.config.patterns import as_python_regex
 from services.shared.runtime.config.values import split_list
-
-T = TypeVar("T")
 
 CONSUL_TOKEN_FILE: Final = "consul_token"  # noqa: S105  It is no token.
 _AT_THE_SWITCH: Final = "# at the switch: "
@@ -129,7 +127,7 @@ class _Source:
         self._taken: set[str] = set()
         self._skipped: dict[str, str] = {}
 
-    def take(self, key: str, kind: type[T]) -> T | None:
+    def take[T](self, key: str, kind: type[T]) -> T | None:
         """Return the value of a key; None = it is absent, or of another type. A list must have only strings."""
         value = self._content.get(self._spellings.get(key.lower(), key))
         self._taken.add(key.lower())

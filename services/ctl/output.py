@@ -10,7 +10,7 @@ import dataclasses
 import enum
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Final, Protocol, Self, TypeVar
+from typing import Any, Final, Protocol, Self
 
 from google.protobuf import json_format
 from google.protobuf.message import Message
@@ -78,11 +78,7 @@ class Page(Protocol):
         """Append the items of another response, as proto messages do."""
 
 
-ListT = TypeVar("ListT", bound=ListRequest)
-PageT = TypeVar("PageT", bound=Page)
-
-
-async def all_pages(ask: Callable[[ListT], Awaitable[PageT]], request: ListT) -> PageT:
+async def all_pages[ListT: ListRequest, PageT: Page](ask: Callable[[ListT], Awaitable[PageT]], request: ListT) -> PageT:
     """Return all pages of a list as one; page size and token of the request are ignored."""
     asked = copy.deepcopy(request)
     asked.page_size, asked.page_token = PAGE_SIZE, ""

@@ -1,7 +1,5 @@
 """The decorator of all commands, their common options, and their client for the nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -12,7 +10,7 @@ import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, Final, Generic, TypeVar, get_args, get_origin
+from typing import TYPE_CHECKING, Annotated, Any, Final, get_args, get_origin
 
 import typer
 from google.protobuf.message import Message
@@ -49,7 +47,6 @@ TimeoutOption = Annotated[
 
 DEFAULT_TIMEOUT = "5s"
 
-JsonT = TypeVar("JsonT", bound=Message | Mapping[str, object])
 """The shape of what a command prints with `--output json`: a proto message or a `TypedDict`.
 
 A command has one. mypy holds it to that, and `docs/reference/json.md` is made from it.
@@ -59,7 +56,7 @@ A command has one. mypy holds it to that, and `docs/reference/json.md` is made f
 def _user_at_host() -> str:
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         user = "unknown"
     return f"{user}@{socket.gethostname()}"
 
@@ -83,7 +80,7 @@ class OptionGroup:
 
 
 @dataclass(frozen=True, slots=True)
-class CommandSession(OptionGroup, Generic[JsonT]):
+class CommandSession[JsonT: Message | Mapping[str, object]](OptionGroup):
     """The client and the output of one command."""
 
     suite: Suite
@@ -121,7 +118,7 @@ class CommandSession(OptionGroup, Generic[JsonT]):
 
 
 @dataclass(frozen=True, slots=True)
-class Output(OptionGroup, Generic[JsonT]):
+class Output[JsonT: Message | Mapping[str, object]](OptionGroup):
     """The output of a command without a session."""
 
     format: OutputFormat

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from datetime import timedelta
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
@@ -27,8 +27,6 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import reading_update_of
 from services.shared.topology.snapshot import TopologySnapshot
-
-_Item = TypeVar("_Item")
 
 PART_COUNT: Final = 300
 """Maximum number of instances in one message: encoding it blocks the event loop, and so all probes, for 45 ms. Smaller
@@ -99,7 +97,7 @@ class EncodedInstances:
             del self._kept[key]
 
 
-def _batches(items: Iterable[_Item], form: Callable[[_Item], bytes]) -> Iterator[tuple[list[bytes], bool]]:
+def _batches[Item](items: Iterable[Item], form: Callable[[Item], bytes]) -> Iterator[tuple[list[bytes], bool]]:
     """Yield encoded items in batches of one message, and whether each is the last; without items, one empty batch."""
     batch: list[bytes] = []
     size = 0

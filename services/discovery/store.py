@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import sqlalchemy as sa
 from google.protobuf.message import DecodeError
@@ -145,7 +145,6 @@ _REPLACE: Final = sa.text(
 _DELETE: Final = sa.text("DELETE FROM discovery_instance WHERE host = :host AND port = :port")
 SCHEMA_VERSION: Final = "0002"
 """Newest revision in `migrations/versions`."""
-_Answer = TypeVar("_Answer")
 MAX_EVENTS: Final = 100_000
 """Maximum number of events that are queued while the store is broken; beyond it, the oldest are lost."""
 PRUNE_EVERY_S: Final = 3600.0
@@ -243,7 +242,7 @@ class SqlStore:
         """
         return self._read(oldest_time)
 
-    def _read(self, question: Callable[[sa.Connection], _Answer]) -> _Answer:
+    def _read[Answer](self, question: Callable[[sa.Connection], Answer]) -> Answer:
         try:
             with self._engine.connect() as connection:
                 return question(connection)

@@ -71,7 +71,7 @@ class Enrollments:
         try:
             asked = msgspec.json.decode(await read_body(receive, MAX_OF_VIEWER), type=EnrollmentRequest)
             key = _proven_key(asked.signing_request)
-        except (ValueError, msgspec.DecodeError, UnsupportedAlgorithm, x509.InvalidVersion):
+        except ValueError, msgspec.DecodeError, UnsupportedAlgorithm, x509.InvalidVersion:
             return Response(400, b"this is not a request of `primacy join` or `primacy access login`")
         async with self._turn:
             host, digest = client.rpartition(":")[0], secret_digest(asked.secret)

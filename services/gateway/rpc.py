@@ -21,7 +21,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from importlib import resources
-from typing import Any, Final
+from typing import Any, Final, override
 
 import grpc
 from connectrpc.code import Code
@@ -32,9 +32,10 @@ from connectrpc.server import ConnectASGIApplication, Endpoint
 from google.protobuf import descriptor_pool, json_format, message_factory
 from google.protobuf.message import DecodeError, Message
 from opentelemetry.trace import NoOpTracer, SpanKind, Tracer
+from protobuf import DescService
 from protobuf import Message as WireMessage
 from protobuf.wkt import Any as WireAny
-from protobuf.wkt import Struct
+from protobuf.wkt import FileDescriptorSet, Struct
 
 from services.gateway.http import JSON, MAX_BODY, Receive, Scope, Send, read_body, while_connected
 from services.shared.runtime.errors import DomainError
@@ -201,7 +202,7 @@ class Calls:
             raise connect_error(error) from None
 
 
-async def _read_all(open_stream: OpenStream, request: bytes) -> AsyncGenerator[bytes, None]:
+async def _read_all(open_stream: OpenStream, request: bytes) -> AsyncGenerator[bytes]:
     call = open_stream(request)
     try:
         async for response in call:
@@ -229,7 +230,7 @@ class _Detail(ErrorDetail):
         try:
             descriptor = descriptor_pool.Default().FindMessageTypeByName(name)
             message = message_factory.GetMessageClass(descriptor).FromString(data)
-        except (KeyError, DecodeError):
+        except KeyError, DecodeError:
             return None
         return Struct.from_json(message_json(message).decode())
 
@@ -271,16 +272,16 @@ class Rpcs(ConnectASGIApplication[Calls]):
         self._calls = calls
         super().__init__(
             service=calls,
-            endpoints=lambda _: {path: self._endpoint(method) for path, method in methods.items()},
+            desc=_service_without_methods(),
             read_max_bytes=MAX_BODY,
             codecs=(_Json(), _Binary()),
             compressions=(),  # A short compressed request could expand to a long one.
         )
 
-    @property
-    def path(self) -> str:
-        """The path at which it is mounted: the root."""
-        return ""
+    @override
+    def _build_endpoints(self, service: Calls) -> Mapping[str, Any]:
+        """Return the endpoints by path. Generated code overrides this too, so the library keeps it stable."""
+        return {path: self._endpoint(method) for path, method in self._methods.items()}
 
     def _endpoint(self, method: Method) -> Any:
         package, _, name = method.path.lstrip("/").rpartition("/")
@@ -345,6 +346,14 @@ class Rpcs(ConnectASGIApplication[Calls]):
             await send({"type": "http.response.body", "body": b""})
 
         await while_connected(receive, pass_on())
+
+
+def _service_without_methods() -> DescService:
+    """Return a descriptor for the library, which expects that of one service, whereas `Rpcs` serves all."""
+    files = FileDescriptorSet.from_json('{"file": [{"name": "gateway.proto", "service": [{"name": "Gateway"}]}]}')
+    service = files.to_registry().service("Gateway")
+    assert service is not None
+    return service
 
 
 def _seconds(context: RequestContext[Any, Any]) -> float | None:

@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from primacy.recovery.v1 import (
     export_pb2_grpc,
@@ -61,14 +60,12 @@ from services.shared.runtime.telemetry.providers import Telemetry
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
-
 
 class UnusableFile(ValueError):
     """A configuration file is not valid; the text names the file and the error."""
 
 
-def read_setting_file(file: Path | None, default: T, read: Callable[[str], T]) -> Callable[[], T]:
+def read_setting_file[T](file: Path | None, default: T, read: Callable[[str], T]) -> Callable[[], T]:
     """Return a function for the current content of a file in the settings, or for the default if there is none.
 
     Raises:

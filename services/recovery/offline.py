@@ -30,7 +30,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf import json_format
 from primacy.consensus.v1 import registry_pb2
@@ -58,8 +58,6 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
-
-_Value = TypeVar("_Value")
 
 
 def with_omitted(
@@ -96,7 +94,7 @@ def with_omitted(
     return replace(snapshot, instances={key: complete(instance) for key, instance in instances.items()})
 
 
-def _usual(values: Iterable[_Value]) -> _Value | None:
+def _usual[Value](values: Iterable[Value]) -> Value | None:
     counts = Counter(value for value in values if value)
     return max(counts, key=lambda value: (counts[value], str(value)), default=None)
 

@@ -26,7 +26,7 @@ import types
 import typing
 from collections.abc import Callable, Collection, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf import duration_pb2, timestamp_pb2
 from google.protobuf.descriptor import EnumDescriptor
@@ -36,9 +36,6 @@ from msgspec import Struct, structs
 
 from services.shared.topology.key import InstanceKey, key_of
 
-ValueT = TypeVar("ValueT")
-MessageT = TypeVar("MessageT", bound=Message)
-EnumT = TypeVar("EnumT", bound=enum.Enum)
 Pair = tuple[Callable[[Any], Any], Callable[[Any], Any]]
 """Converts a value to a message or scalar, and back. Neither is called for None or an absent field.
 
@@ -103,12 +100,14 @@ _MILLISECONDS: Final[dict[str, Pair]] = {
 }
 
 
-def convert_with(value: type[ValueT], to_proto: Callable[[ValueT], Any], from_proto: Callable[[Any], ValueT]) -> None:
+def convert_with[ValueT](
+    value: type[ValueT], to_proto: Callable[[ValueT], Any], from_proto: Callable[[Any], ValueT]
+) -> None:
     """Use these functions for all fields of a type, in mappings made after this call."""
     _known[value] = to_proto, from_proto
 
 
-def mapping(
+def mapping[ValueT, MessageT: Message](
     value: type[ValueT],
     message: type[MessageT],
     *,
@@ -160,7 +159,7 @@ def _has_presence(field: Any) -> bool:
     return bool(field.has_presence or (field.enum_type is not None and not field.is_repeated))
 
 
-def enum_mapping(
+def enum_mapping[EnumT: enum.Enum](
     kind: type[EnumT], described: EnumDescriptor, other: EnumT | None = None
 ) -> tuple[Callable[[EnumT | None], Any], Callable[[int], Any]]:
     """Return the functions that convert an enum member to its number and back; unknown numbers become `other`."""
@@ -201,7 +200,7 @@ def _expressions(name: str, hint: Any, default: Any, field: Any, scope: dict[str
     return f"{name}_out({given})", f"{name}_in({received})"
 
 
-def _members(kind: type[EnumT], described: EnumDescriptor) -> dict[int, EnumT]:
+def _members[EnumT: enum.Enum](kind: type[EnumT], described: EnumDescriptor) -> dict[int, EnumT]:
     """Return the enum members by number, `UNKNOWN` is 0; raise `TypeError` if another member has no number."""
     prefix = described.values_by_number[0].name.removesuffix("UNSPECIFIED")
     numbers = {

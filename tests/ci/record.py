@@ -65,10 +65,9 @@ class Result:
         if path.startswith("tests/"):
             # The stage runs again to collect new tests. A data file, such as a transcript, is a parameter of its test.
             return not self.test or self.test.startswith(f"{path}::") or f"[{PurePosixPath(path).stem}]" in self.test
-        runs_make_test = self.stage == "test" or self.stage.startswith("python-")
         if path.startswith(_NOT_PRODUCT) or path.endswith(".md"):
-            return runs_make_test  # It checks the docs and the lab.
-        return runs_make_test or self.stage == "test-full"
+            return self.stage == "test"  # It checks the docs and the lab.
+        return self.stage in ("test", "test-full")
 
 
 class Record:

@@ -1,7 +1,6 @@
 """Runs the checks of a release that have not passed yet, and prints on which commits each has passed.
 
-A stage is a target of the Makefile, a Python version for `make test-pythons`, or a server version for
-`make test-versions`. Ends with 1 unless all have passed.
+A stage is a target of the Makefile, or a server version for `make test-versions`. Ends with 1 unless all have passed.
 """
 
 from __future__ import annotations
@@ -31,12 +30,11 @@ _NARROWING: Final = (
 """Environment variables with which a stage would check less, or something else."""
 
 
-def _stages(targets: Sequence[str], pythons: Sequence[str], versions: Sequence[str]) -> dict[str, list[str]]:
+def _stages(targets: Sequence[str], versions: Sequence[str]) -> dict[str, list[str]]:
     """Return the arguments of make by stage, without the versions that `test` and `test-full` run on."""
     defaults = {f"{flavor.value}-{version}" for flavor, version in DEFAULT_VERSIONS.items()}
     further = {version: ["test-versions", f"VERSIONS={version}"] for version in versions if version not in defaults}
-    on_pythons = {f"python-{version}": ["test-pythons", f"PYTHONS={version}"] for version in pythons}
-    return {target: [target] for target in targets} | on_pythons | further
+    return {target: [target] for target in targets} | further
 
 
 def _run(record: Record, stage: str, arguments: Sequence[str]) -> bool:
@@ -70,11 +68,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.ci.release")
     parser.add_argument("record", type=Path)
     parser.add_argument("--targets", nargs="+", required=True)
-    parser.add_argument("--pythons", nargs="+", default=(), help="such as 3.14")
     parser.add_argument("--versions", nargs="+", required=True, help="such as mysql-8.0")
     parser.add_argument("--only", nargs="*", help="run only these stages; none: only report")
     options = parser.parse_args(arguments)
-    stages = _stages(options.targets, options.pythons, options.versions)
+    stages = _stages(options.targets, options.versions)
     chosen = stages if options.only is None else options.only
     if unknown := sorted(set(chosen) - set(stages)):
         parser.error(f"{unknown[0]} is no stage; choose from: {' '.join(stages)}")

@@ -20,7 +20,7 @@ from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
 from services.shared.registry.policy import Mode
-from services.shared.runtime.config.configuration import SettingsT, read_settings, service_of
+from services.shared.runtime.config.configuration import read_settings, service_of
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.config.values import CONFIG_FILE, CONFIG_VARIABLE
 from tests.contract.tools import ROOT
@@ -79,7 +79,7 @@ def test_a_service_runs_its_module_and_says_how_healthy_it_is(node: str, name: s
     assert not re.search("python|primacy", json.dumps(service["healthcheck"]["test"])), "too expensive for a check"
 
 
-def settings_of(kind: type[SettingsT], node: str, tls_volumes: Path | None = None) -> SettingsT:
+def settings_of[SettingsT](kind: type[SettingsT], node: str, tls_volumes: Path | None = None) -> SettingsT:
     """Return what a service reads in its container, with the defaults of the variables of Compose.
 
     With the volumes of the certificates, that is for servers of one's own; otherwise, for the staging servers.

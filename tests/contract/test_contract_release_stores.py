@@ -63,7 +63,7 @@ def with_fields_of(expected: Any, actual: Any) -> Any:
     if isinstance(expected, dict) and isinstance(actual, dict):
         return {name: with_fields_of(value, actual.get(name)) for name, value in expected.items()}
     if isinstance(expected, list) and isinstance(actual, list) and len(expected) == len(actual):
-        return list(map(with_fields_of, expected, actual))
+        return list(map(with_fields_of, expected, actual, strict=False))
     return actual
 
 

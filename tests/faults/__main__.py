@@ -90,7 +90,7 @@ def main() -> int:
     outcomes: list[Outcome] = []
     try:
         asyncio.run(_run(options, outcomes))
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         return 130
     finally:
         for name in options.soak:

@@ -7,14 +7,13 @@ import itertools
 import random
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from lab import Flavor
 from lab.sites import ASYNCHRONOUS, Layout, OptionFile, SemiSync
 
 ROUNDS_PER_CLUSTER: Final = 10
 
-_T = TypeVar("_T")
 _PAIR: Final = "p@dc1 -> r1@dc2"
 _MARIADB: Final = Flavor.MARIADB
 _SEMI_SYNC: Final = SemiSync.DEFAULT_TIMEOUT
@@ -466,5 +465,5 @@ def series(seeds: range, *, agents: bool) -> Iterator[tuple[Layout, list[Plan]]]
         yield layout, [with_agents(draw(seed)) if agents else draw(seed) for seed in group]
 
 
-def weighted(chance: random.Random, weights: Mapping[_T, int]) -> _T:
+def weighted[T](chance: random.Random, weights: Mapping[T, int]) -> T:
     return chance.choices(list(weights), list(weights.values()))[0]

@@ -36,7 +36,7 @@ def operations_in(transcript: str) -> Operations | None:
     """Return the operations of a round without positions and repetitions; None if the text has an unknown name."""
     try:
         scenario = Transcript.parse(transcript).scenario
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     return {
         host: [text for text, _ in itertools.groupby(_POSITION.sub("N", masked(text)) for text in operations)]

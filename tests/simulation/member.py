@@ -161,7 +161,7 @@ class Member:
     async def _read_index(self, timeout_s: float) -> int:
         try:
             return (await self._ask(raft_pb2.ForwardRequest(), timeout_s)).read_index
-        except (OutcomeUnknown, Forwarded):
+        except OutcomeUnknown, Forwarded:
             raise NoLeader from None
 
     async def _ask(self, call: raft_pb2.ForwardRequest, timeout_s: float) -> raft_pb2.ForwardResponse:

@@ -9,7 +9,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.discovery.v1.discovery_pb2 import ResolveResponse
@@ -62,7 +62,6 @@ from tests.simulation.processes import Process
 if TYPE_CHECKING:
     from tests.simulation.clients import Router
 
-SettingsT = TypeVar("SettingsT", bound=ServiceSettings)
 
 SITES: Final = ("dc1", "dc2", "dc3")
 REBUILD_HOOK: Final = "backup.dc1:50051"
@@ -262,7 +261,9 @@ class Node:
 
 
 @cache
-def _settings(kind: type[SettingsT], site: str, *, hook_points: tuple[str, ...] = (), **values: Any) -> SettingsT:
+def _settings[SettingsT: ServiceSettings](
+    kind: type[SettingsT], site: str, *, hook_points: tuple[str, ...] = (), **values: Any
+) -> SettingsT:
     """Return the stock settings of a service; validating them takes longer than a simulated second."""
     values |= {"node": site, "site": site, "address": node_address(site).host, "allow_plaintext": True}
     values["bind"] = values["address"]

@@ -116,7 +116,7 @@ class ModelProber:
             try:
                 async with asyncio.timeout(patience_s):
                     results = await session.read(lambda: reader.routine_results(session.server), 2 * patience_s)
-            except (MysqlError, TimeoutError):
+            except MysqlError, TimeoutError:
                 listener.note_other(key, has_changed=False)
                 return
             response = Response(results, started_ns, int(world.loop.played_s * 1e9), self._now())

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import grpc
 
@@ -26,8 +26,6 @@ from services.shared.runtime.system import SYSTEM
 from tests.simulation.model.loop import OWNER
 from tests.simulation.model.world import World
 from tests.simulation.threads import block_on
-
-T = TypeVar("T")
 
 _CONNECT_S: Final = 2.0
 _WORK_S: Final = 0.25
@@ -58,14 +56,14 @@ class Process:
         self._context.run(SYSTEM.set, self)
         self._context.run(OWNER.set, self)
 
-    def spawn(self, work: Coroutine[Any, Any, T], context: contextvars.Context | None = None) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T], context: contextvars.Context | None = None) -> asyncio.Task[T]:
         """Start a task; `context` is a copy of that of another task of this process."""
         task = self.world.spawn(work, self._context.copy() if context is None else context)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task
 
-    def evaluate(self, call: Callable[[], T]) -> T:
+    def evaluate[T](self, call: Callable[[], T]) -> T:
         """Return the result of a call that reads the clocks of this process."""
         return self._context.copy().run(call)
 
@@ -139,7 +137,7 @@ class Process:
             self._chances[count] = random.Random(self._seed + count)
         return self._chances[count].getrandbits(count)
 
-    def in_thread(self, call: Callable[[], T]) -> asyncio.Future[T]:
+    def in_thread[T](self, call: Callable[[], T]) -> asyncio.Future[T]:
         async def run() -> T:
             return call()
 
@@ -232,7 +230,7 @@ class _Inbox:
 
 @dataclass(frozen=True, slots=True)
 class _Requests:
-    """A stream of requests. An async generator that a killed process leaves behind would warn on Python 3.14."""
+    """A stream of requests. An async generator that a killed process leaves behind would warn."""
 
     receive: Callable[[], Awaitable[Any]]
     parse: Callable[[bytes], Any]

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from dataclasses import replace
 from datetime import timedelta
 from functools import lru_cache, partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from services.discovery.core.probes.observe import parse_probe
 from services.recovery.core.model import operations as op
@@ -47,8 +47,6 @@ from tests.simulation.model.server import Server
 from tests.simulation.model.session import Account, Lock, Session, connect
 from tests.simulation.processes import Process
 from tests.simulation.threads import block_on
-
-T = TypeVar("T")
 
 RECOVERY: Final = ContextVar[Recovery | None]("recovery", default=None)
 """The recovery for which the running thread works; None for a lock-out."""
@@ -99,7 +97,7 @@ class ModelSession(port.Session):
 
     # The connection.
 
-    def _block_on(self, start: Callable[[], Awaitable[T]]) -> T:
+    def _block_on[T](self, start: Callable[[], Awaitable[T]]) -> T:
         waiter = self._waiter = asyncio.current_task()
         assert waiter is not None
         self.discard_answers()
@@ -110,7 +108,7 @@ class ModelSession(port.Session):
                 raise
             waiter.uncancel()  # By `_abort`.
             raise ConnectionLost(str(self.key), 0, "the connection was aborted") from None
-        except (ConnectionLost, ServerTimeout):
+        except ConnectionLost, ServerTimeout:
             self.close()
             raise
         finally:
@@ -150,7 +148,7 @@ class ModelSession(port.Session):
         if link is not None:
             link.close()
 
-    def _look(self, at: Callable[[Server], T], within: timedelta = port.READ_TIMEOUT) -> T:
+    def _look[T](self, at: Callable[[Server], T], within: timedelta = port.READ_TIMEOUT) -> T:
         def read(timeout: timedelta) -> T:
             link = self._session
             return self._block_on(partial(link.read, partial(at, link.server), timeout.total_seconds()))

@@ -7,17 +7,15 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextvars import copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import greenlet  # type: ignore[import-untyped]
 
 if TYPE_CHECKING:
     from tests.simulation.processes import Process
 
-T = TypeVar("T")
 
-
-def block_on(process: Process, start: Callable[[], Awaitable[T]]) -> T:
+def block_on[T](process: Process, start: Callable[[], Awaitable[T]]) -> T:
     """Suspend the calling thread until a result is there. A thread of a killed process only unwinds."""
     if not process.is_alive:
         raise asyncio.CancelledError
@@ -25,7 +23,7 @@ def block_on(process: Process, start: Callable[[], Awaitable[T]]) -> T:
     return result
 
 
-async def _run(call: Callable[[], T]) -> T:
+async def _run[T](call: Callable[[], T]) -> T:
     thread = greenlet.greenlet(call)
     thread.gr_context = copy_context()
     value = thread.switch()

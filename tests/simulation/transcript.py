@@ -23,15 +23,13 @@ import typing
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from lab.sites import Layout
 from tests.faults.claims import Violation
 from tests.faults.plan import Action, Fault
 from tests.simulation.rounds import Outcome, play
 from tests.simulation.scenario import Event, Scenario
-
-T = TypeVar("T", Scenario, Event)
 
 DIRECTORY: Final = Path(__file__).parent / "transcripts"
 
@@ -138,7 +136,7 @@ def masked(text: str) -> str:
 def rounded(scenario: Scenario) -> Scenario:
     """Return a scenario with its times in hundredths of a second."""
 
-    def of(value: T) -> T:
+    def of[T: (Scenario, Event)](value: T) -> T:
         times = {name: time_s for name, time_s in _items(value) if name.endswith(("pause_s", "hold_s")) and time_s}
         return replace(value, **{name: round(time_s, 2) for name, time_s in times.items()})
 

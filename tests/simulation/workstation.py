@@ -9,7 +9,7 @@ import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import aclosing, redirect_stderr, redirect_stdout, suppress
 from datetime import timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import grpc
 from primacy.analysis.v1 import analysis_pb2
@@ -35,8 +35,6 @@ from tests.simulation.node import Installation, Node
 from tests.simulation.processes import Process
 from tests.support.advice import call_of
 
-T = TypeVar("T")
-
 HOST: Final = "workstation"
 _USER: Final = "ann"
 _TIMEOUT_S: Final = 15.0
@@ -56,7 +54,7 @@ class _Suite(Suite):
 
 
 @types.coroutine
-def _printing_to(output: io.StringIO, work: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
+def _printing_to[T](output: io.StringIO, work: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
     """Await a coroutine, and redirect what it prints. The streams are global, and other commands run meanwhile."""
     resume: Callable[[Any], Any] = work.send
     value = None

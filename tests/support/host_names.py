@@ -8,15 +8,14 @@ import subprocess
 import tempfile
 from collections.abc import Coroutine, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeVar
+from typing import Final
 
 from lab.errors import MissingPrerequisite
 
 _CLONE_NEWNS: Final = 0x00020000
-T = TypeVar("T")
 
 
-async def with_host_names(addresses: Mapping[str, str], work: Coroutine[object, object, T]) -> T:
+async def with_host_names[T](addresses: Mapping[str, str], work: Coroutine[object, object, T]) -> T:
     """Run a coroutine in a thread with its own /etc/hosts, which the threads that it starts share."""
 
     def run() -> T:

@@ -4,15 +4,12 @@ inputs:
   arguments:
     description: Targets and variables, as in a shell.
     required: true
-  python:
-    description: The version of Python.
-    default: "3.11"
 runs:
   using: composite
   steps:
     - uses: actions/setup-python@v5
       with:
-        python-version: ${{ inputs.python }}
+        python-version-file: .python-version
     - uses: actions/cache@v4
       with:
         path: .cache

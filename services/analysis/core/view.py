@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import cached_property
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from services.analysis.core.model import TopologyDelta
 from services.analysis.core.progress import Progress
@@ -37,7 +37,6 @@ from services.shared.topology.server import GroupMemberState
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 from services.shared.wording import first_few
 
-_Index = TypeVar("_Index")
 _PLACE = attrgetter("place")
 _IDENTITY = attrgetter("alias", "primary", "epoch", "writes_closed")
 
@@ -192,7 +191,7 @@ class TopologyView:
         return cluster.primary if cluster is not None else None
 
 
-def _discard(index: MutableMapping[_Index, set[InstanceKey]], at: _Index, key: InstanceKey) -> None:
+def _discard[Index](index: MutableMapping[Index, set[InstanceKey]], at: Index, key: InstanceKey) -> None:
     keys = index.get(at)
     if keys is None:
         return

@@ -9,7 +9,7 @@ import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from datetime import timedelta
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import Message
 from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc, journal_pb2_grpc
@@ -29,12 +29,10 @@ from services.shared.runtime.rpc.progress import PROGRESS_S, progress_interval_s
 from services.shared.runtime.rpc.requests import fields_from_request
 from services.shared.runtime.security.roles import REFUSALS
 
-MessageT = TypeVar("MessageT", bound=Message)
-
 MAX_CHUNK_BYTES: Final = 1024 * 1024
 
 
-async def watch_changes(
+async def watch_changes[MessageT: Message](
     loop: MemberLoop, changed_since: Callable[[int], Sequence[MessageT]], progress_s: float = PROGRESS_S
 ) -> AsyncIterator[tuple[int, Sequence[MessageT]]]:
     """Yield new and changed items with the log index of the state; an empty list is a progress message.
@@ -57,7 +55,7 @@ async def watch_changes(
             changed = changed_since(revision)
 
 
-def chunks(messages: Sequence[MessageT]) -> Iterator[Sequence[MessageT]]:
+def chunks[MessageT: Message](messages: Sequence[MessageT]) -> Iterator[Sequence[MessageT]]:
     """Split a list so that no response is too large; an empty list yields one empty chunk."""
     chunk: list[MessageT] = []
     size = 0

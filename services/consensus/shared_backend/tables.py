@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import pymysql
 from msgspec.structs import astuple
@@ -18,8 +18,6 @@ from services.shared.mysql.read_only import parse_switch
 from services.shared.topology.identity import mariadb_server_uuid
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import is_flushing_each_commit
-
-T = TypeVar("T")
 
 BULK_TIMEOUT_S: Final = 30.0
 _TABLES: Final = (
@@ -72,7 +70,7 @@ class BackendTables:
         self._servers = url.servers
         self._connection: Any = None
 
-    def run_in_bulk(self, work: Callable[[BackendTables], T]) -> T:
+    def run_in_bulk[T](self, work: Callable[[BackendTables], T]) -> T:
         """Do long work on a connection of its own, so that it never delays a renewal of the lease. Thread-safe."""
         url = replace(self._url, servers=self._servers)
         with contextlib.closing(BackendTables(url, BULK_TIMEOUT_S)) as tables:
@@ -123,7 +121,7 @@ class BackendTables:
         for seed in seeds:
             try:
                 self._connect(seed).close()
-            except (pymysql.MySQLError, OSError):
+            except pymysql.MySQLError, OSError:
                 continue
             # An account and its schema are replicated, so this also finds the backend's replicas and other addresses.
             raise StoreRefused(

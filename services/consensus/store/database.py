@@ -6,7 +6,7 @@ import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import sqlalchemy as sa
 
@@ -69,9 +69,6 @@ class Backend(ABC):
         """Convert an error of the driver or the operating system."""
 
 
-T = TypeVar("T")
-
-
 class Database:
     """One connection, used by one thread at a time. The database is locked for this process until `close`."""
 
@@ -102,7 +99,7 @@ class Database:
         except sa.exc.DBAPIError as error:
             raise self.backend.translate(_cause(error)) from error
 
-    def transaction(self, work: Callable[[Any], T]) -> T:
+    def transaction[T](self, work: Callable[[Any], T]) -> T:
         """Run statements in one durable transaction and return the result of `work`; errors as in `Store.write`."""
         try:
             cursor = self.raw.cursor()
@@ -117,7 +114,7 @@ class Database:
             raise self.backend.translate(error) from error
         return done
 
-    def act(self, work: Callable[[Any], T]) -> T:
+    def act[T](self, work: Callable[[Any], T]) -> T:
         """Use the driver's connection outside a transaction; raise `StoreError` if the database failed."""
         try:
             return work(self.raw)

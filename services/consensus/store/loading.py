@@ -12,7 +12,7 @@ import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import sqlalchemy as sa
 
@@ -43,8 +43,6 @@ from services.consensus.store.statements import (
     member_checksum,
     vote_row,
 )
-
-T = TypeVar("T")
 
 _MEMBER: Final = "SELECT group_id, member_id, incarnation, group_name, quarantine, crc32c FROM raft_member"
 _VOTE: Final = "SELECT current_term, voted_for, promise_max_ms, crc32c FROM raft_vote"
@@ -143,7 +141,7 @@ class _Reader:
             problems.insert(0, member.quarantine)
         return LoadedStore(tuple(problems), position, tuple(entries), rows, tuple(audit))
 
-    def _part(self, read: Callable[[], T], otherwise: T) -> T:
+    def _part[T](self, read: Callable[[], T], otherwise: T) -> T:
         """Return a part of the store; record the problem and return `otherwise` if it cannot be read."""
         try:
             return read()
@@ -162,7 +160,7 @@ class _Reader:
                 raise StoreBroken(f"the log has a gap: entry {expected} is missing")
             try:
                 sound = checksum_of_entry(log_index, term, kind, stamp_ms, data) == checksum
-            except (TypeError, ValueError):  # Damage may even have changed the types.
+            except TypeError, ValueError:  # Damage may even have changed the types.
                 sound = False
             if not sound:
                 raise StoreBroken(f"log entry {log_index} is damaged: wrong checksum")

@@ -149,7 +149,7 @@ class StoreWriter:
             if self._store.maintain(idle=idle):
                 return 0.0
             return None if idle else _IDLE_S
-        except (StoreBusy, StoreFull, StoreLost):
+        except StoreBusy, StoreFull, StoreLost:
             return _IDLE_S  # The next write meets the same error, and reports it.
 
     def _retry_until_done(self, work: Callable[[bool], None]) -> bool:

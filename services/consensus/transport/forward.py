@@ -123,7 +123,7 @@ class Forwarder:
         """Return the index that this member must have applied to answer a linearizable read, or raise `NoLeader`."""
         try:
             return (await self._ask(pb.ForwardRequest(), timeout_s)).read_index
-        except (OutcomeUnknown, Forwarded):
+        except OutcomeUnknown, Forwarded:
             raise NoLeader from None
 
     async def _ask(self, call: pb.ForwardRequest, timeout_s: float) -> pb.ForwardResponse:

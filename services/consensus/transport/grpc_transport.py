@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import grpc
 from primacy.consensus.v1 import raft_pb2 as pb
@@ -35,8 +35,6 @@ from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.rpc.status import ErrorTable
 from services.shared.runtime.rpc.trust_source import TrustSource
 from services.shared.runtime.security.identification import certified_names
-
-T = TypeVar("T")
 
 HELLO_S: Final = 2.0
 """Time limit for the first frame of a stream."""
@@ -157,7 +155,7 @@ class RaftServicer(pb_grpc.RaftServiceServicer):
             yield await self._forwarded.answer(call)
 
 
-async def first_of(requests: AsyncIterator[T]) -> T | None:
+async def first_of[T](requests: AsyncIterator[T]) -> T | None:
     """Return the first frame of a stream, None if it has none; raise `PeerRefused` if there was none in time."""
     try:
         async with asyncio.timeout(HELLO_S):

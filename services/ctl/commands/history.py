@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import typer
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -24,14 +24,12 @@ from services.ctl.client import ANALYSIS, AUDIT, HEALTH, RECOVERY, Suite, get_cl
 from services.ctl.commands.events import follow_events
 from services.ctl.commands.recoveries import follow, list_recoveries, may_be_id, outcome, whole_id
 from services.ctl.failure import CtlError, Exit
-from services.ctl.output import PAGE_SIZE, ListT, OutputFormat, PageT
+from services.ctl.output import PAGE_SIZE, ListRequest, OutputFormat, Page
 from services.ctl.session import CommandSession, OptionGroup, command
 from services.ctl.views.audit import is_dry_run
 from services.ctl.views.history import History, history_lines
 from services.ctl.views.recoveries import recoveries_lines, recovery_lines, summary_lines
 from services.shared.mapping import time_to_proto
-
-T = TypeVar("T")
 
 _LOOK_AGAIN_S: Final = 1.0
 _SCREEN: Final = 10
@@ -170,7 +168,7 @@ class _Query:
         time = stamp.ToDatetime(UTC)
         return (self.since is None or time >= self.since) and (self.until is None or time < self.until)
 
-    async def _newest(
+    async def _newest[ListT: ListRequest, PageT: Page, T](
         self, ask: Callable[[ListT], Awaitable[PageT]], request: ListT, wanted: Callable[[PageT], list[T]]
     ) -> list[T]:
         entries: list[T] = []
@@ -263,7 +261,7 @@ async def history(
     entries: History = {}
     failures: list[CtlError] = []
 
-    async def read(source: Awaitable[list[T]]) -> list[T] | None:
+    async def read[T](source: Awaitable[list[T]]) -> list[T] | None:
         try:
             return await source
         except CtlError as error:

@@ -238,7 +238,7 @@ def _kept_shape(file: Path) -> dict[str, object]:
     """Return the members for which the directory was created; empty if the file is invalid."""
     try:
         kept = json.loads(file.read_text(encoding="utf-8"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return kept if isinstance(kept, dict) else {}
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
-from typing import Final, NoReturn, TextIO, TypeAlias
+from typing import Final, NoReturn, TextIO
 
 from services.ctl.up.layout import START_ORDER
 from services.shared.runtime.config.configuration import InvalidSettings, read_settings
@@ -34,7 +34,7 @@ STOP_S: Final = 18.0
 _THREADS: Final = 32
 """For blocking calls. With the few threads of asyncio's default, DNS lookups of one service would block the others."""
 
-Fail: TypeAlias = Callable[[Service, ServiceFailed], NoReturn]
+type Fail = Callable[[Service, ServiceFailed], NoReturn]
 """Ends or replaces the process because a service has failed."""
 
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import change_pb2, recovery_pb2
@@ -42,8 +42,6 @@ from services.shared.narration.loss import name_loss
 from services.shared.narration.recoveries import summarize_change
 from services.shared.topology.key import key_of
 from services.shared.wording import quoted
-
-T = TypeVar("T")
 
 _VERDICTS: Final[Mapping[int, Style]] = {
     recovery_pb2.CANDIDATE_VERDICT_CHOSEN: Style.GOOD,
@@ -420,7 +418,7 @@ def _fix_of(advice: analysis_pb2.PreflightAdvice) -> Hashable:
     return advice.severity, tuple(advice.statements) or advice.check, advice.remedy
 
 
-def _grouped_by(items: Iterable[T], key: Callable[[T], Hashable]) -> list[list[T]]:
+def _grouped_by[T](items: Iterable[T], key: Callable[[T], Hashable]) -> list[list[T]]:
     """Return the items with equal keys, in the order of their first occurrence."""
     groups: dict[Hashable, list[T]] = {}
     for item in items:

@@ -11,12 +11,9 @@ import asyncio
 import select
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
-
-OwnerT = TypeVar("OwnerT")
 
 
-class IdleWatch(Generic[OwnerT]):
+class IdleWatch[OwnerT]:
     """File descriptors of connections with their owners."""
 
     def __init__(

@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import TypeVar
 
 from services.discovery.core.probes.profile import Profile, parse_profile, select_profile
 from services.discovery.core.probes.schema import (
@@ -28,8 +27,6 @@ from services.shared.topology.instance import Instance
 _TRANSIENT = frozenset({1053, 1205, 1317, 1927, 1969, 3024})
 """Errors of a shutdown, a lock, a kill or a time limit."""
 _SCHEMA_LIMIT = timedelta(seconds=30)
-
-T = TypeVar("T")
 
 
 class MysqlProfiles:
@@ -60,7 +57,7 @@ class MysqlProfiles:
 
         return await self._read_schema(server, read)
 
-    async def _read_schema(self, server: Instance, read: Callable[[MysqlConnection, Dialect], T]) -> T | str | None:
+    async def _read_schema[T](self, server: Instance, read: Callable[[MysqlConnection, Dialect], T]) -> T | str | None:
         def prepared(connection: MysqlConnection, dialect: Dialect) -> T:
             for statement in build_session_setup(dialect):
                 connection.query(statement)
@@ -73,7 +70,7 @@ class MysqlProfiles:
             connection.abort()  # Otherwise its thread would delay the end of the process.
             raise
 
-    def _read(
+    def _read[T](
         self, connect: Callable[[], MysqlConnection], read: Callable[[MysqlConnection, Dialect], T]
     ) -> T | str | None:
         try:
@@ -86,7 +83,7 @@ class MysqlProfiles:
             return None if error.number in _TRANSIENT else error.problem
         except MysqlError:
             return None
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             return "the response could not be parsed"
         finally:
             connection.quit()

@@ -12,13 +12,11 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import Generic, TypeVar
 
-ResultT = TypeVar("ResultT")
-_OnEnd = Callable[[ResultT | Exception], None]
+type _OnEnd[ResultT] = Callable[[ResultT | Exception], None]
 
 
-class ProbeThreads(Generic[ResultT]):
+class ProbeThreads[ResultT]:
     """A limited number of threads, started on demand. Bound to the running event loop."""
 
     def __init__(self, most: int, name: str) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from connectrpc.errors import ConnectError
 from primacy.analysis.v1.analysis_pb2 import Condition
@@ -40,7 +40,6 @@ _OSC_PER_LEVEL: Final = 2
 _RECENT: Final = 200
 _PAGE: Final = 20
 _HEALTH_S: Final = 3.0
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -414,7 +413,7 @@ async def _audit_recovery(asked: Asked) -> Any:
     return [values.recovery(recovery) for recovery in _paged(records, page)]
 
 
-def _paged(items: list[T], page: Sequence[str]) -> list[T]:
+def _paged[T](items: list[T], page: Sequence[str]) -> list[T]:
     """Return the page whose number is the rest of a path; the first one, 0, without a number."""
     start = int(page[0]) * _PAGE if page and page[0].isdecimal() else 0
     return items[start : start + _PAGE]
@@ -473,7 +472,7 @@ def _audited_instance(arguments: str) -> values.Values:
     """Return the instance of a recorded request. The record may be cut off, and the request may have been invalid."""
     try:
         return values.key(json.loads(arguments)["instance"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return values.key("")
 
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from cryptography import x509
 from primacy.consensus.v1.registry_pb2 import IssuedCertificate, KnownAgent, NodeSigner
@@ -51,7 +51,6 @@ from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 _SILENT_NS: Final = 2_500_000_000
 """An agent reports every second. One that has missed two reports is not asked, and no longer waited for."""
@@ -273,7 +272,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
     async def Rewind(self, requests: AsyncIterator[pb.RewindRequest], context: Any) -> AsyncIterator[Any]:
         node, deadline_s = self._node(), asyncio.get_running_loop().time() + _MAX_START_S
 
-        async def in_time(work: Awaitable[T]) -> T:
+        async def in_time[T](work: Awaitable[T]) -> T:
             async with asyncio.timeout_at(deadline_s):
                 return await work
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Final, TypeVar
+from typing import Final
 
 from primacy.recovery.v1.health_pb2 import PreviewProxysqlRequest, PreviewProxysqlResponse
 
@@ -17,8 +17,6 @@ from services.recovery.integrations.proxysql.wanted import WantedClusters
 from services.recovery.integrations.publish.ports import StoreUnavailable
 from services.recovery.integrations.publish.stores import Resolve
 from services.shared.runtime.errors import InvalidField
-
-T = TypeVar("T")
 
 _TIMEOUT: Final = timedelta(seconds=3)
 
@@ -41,7 +39,7 @@ async def preview(node: RecoveryNode, resolve: Resolve, request: PreviewProxysql
         await admin.close()
 
 
-def _parsed(field: str, parse: Callable[[], T]) -> T:
+def _parsed[T](field: str, parse: Callable[[], T]) -> T:
     try:
         return parse()
     except ValueError as error:

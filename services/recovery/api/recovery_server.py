@@ -243,7 +243,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         """Record a request that is refused; a referral to the leader is not a refusal."""
         try:
             yield
-        except (NotLeader, errors.GoalReached):
+        except NotLeader, errors.GoalReached:
             raise
         except DomainError as refused:
             reason, now = rule_of(refused, ERRORS).reason, utc_now()

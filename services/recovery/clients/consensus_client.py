@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 import grpc
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
@@ -60,8 +60,6 @@ from services.shared.runtime.telemetry.trace_context import trace_metadata
 from services.shared.topology.channel import Upstream
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.key import InstanceKey
-
-T = TypeVar("T")
 
 LEASE: Final = "recovery"
 """Name of the lease that is required for changes on servers."""
@@ -224,11 +222,14 @@ class ConsensusClient:
             _raise("", remote)
 
     async def mark_discovering(self, owner: str, lifetime: timedelta | None) -> None:
-        fields = {"name": DISCOVERING_POOL, "owner": owner, "reason": "a fleet file is discovering clusters"}
+        name, reason = DISCOVERING_POOL, "a fleet file is discovering clusters"
         if lifetime is None:
-            await _call("", self.registry.DeletePool(registry_pb2.DeletePoolRequest(**fields), **_within()))
+            deletion = registry_pb2.DeletePoolRequest(name=name, owner=owner, reason=reason)
+            await _call("", self.registry.DeletePool(deletion, **_within()))
         else:
-            request = registry_pb2.SetPoolRequest(**fields, expire_after=duration_to_proto(lifetime))
+            request = registry_pb2.SetPoolRequest(
+                name=name, owner=owner, reason=reason, expire_after=duration_to_proto(lifetime)
+            )
             await _call("", self.registry.SetPool(request, **_within()))
 
     async def name_cluster(self, cluster_id: str, alias: str, owner: str) -> None:
@@ -386,7 +387,7 @@ def _data(recovery: Recovery) -> bytes:
     return recovery_to_proto(recovery, with_steps=False).SerializeToString()
 
 
-async def _call(subject: Recovery | str, call: Awaitable[T]) -> T:
+async def _call[T](subject: Recovery | str, call: Awaitable[T]) -> T:
     try:
         return await call
     except grpc.aio.AioRpcError as error:
@@ -419,7 +420,7 @@ def _raise(subject: Recovery | str, remote: RemoteError) -> NoReturn:
             raise JournalRefused(f"{reason or remote.code.name}: {remote.message}")
 
 
-async def _translating_errors(subject: str, call: Awaitable[T]) -> T:
+async def _translating_errors[T](subject: str, call: Awaitable[T]) -> T:
     try:
         return await call
     except grpc.aio.AioRpcError as error:

@@ -282,6 +282,6 @@ def _readable(messages: Iterable[journal_pb2.RecoveryRecord]) -> list[JournalRec
     for message in messages:
         try:
             records.append(record_from_proto(message))
-        except (DecodeError, KeyError, ValueError):
+        except DecodeError, KeyError, ValueError:
             log.warning("recovery.record_unreadable", extra={"recovery_id": message.recovery_id})
     return records

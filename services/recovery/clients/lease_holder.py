@@ -337,7 +337,7 @@ class Presence:
             speaker = asyncio.create_task(self._speak(call))
             try:
                 await self._listen(call)
-            except (grpc.aio.AioRpcError, TimeoutError):
+            except grpc.aio.AioRpcError, TimeoutError:
                 end_if_cancelled()
                 log.debug("recovery.presence_stream_lost")
             finally:

@@ -63,5 +63,5 @@ def expiry_times(chain_file: Path, authorities_file: Path) -> dict[str, datetime
 def _certificates(file: Path) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(file.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import cached_property
-from typing import Final, TypeVar
+from typing import Final
 
 from primacy.consensus.v1.registry_pb2 import Downtime, DurabilityState
 
@@ -43,7 +43,6 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 _FEED_WAIT_S: Final = 1.0
 """The longest wait until the topology stream delivers a probe result that discovery has already returned."""
@@ -180,7 +179,7 @@ class RecoveryNode:
         readings = await self._probe(others)
         return situation.with_readings([self.state.registry.on(server, utc_now()) for server in readings])
 
-    async def confirmed(
+    async def confirmed[T](
         self, cluster_id: str, check: Callable[[], Awaitable[T]], is_refusal: Callable[[T], bool] = lambda _: False
     ) -> T:
         """Return the result of a command's `check`; if that refuses, repeat it after full probes of the cluster.

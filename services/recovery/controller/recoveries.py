@@ -419,7 +419,7 @@ class Recoveries:
         try:
             runner = self._runner(recovery, guard)
             await self._finish(runner, runner.take_over())
-        except (LeaseLost, DomainError, JournalUnavailable):
+        except LeaseLost, DomainError, JournalUnavailable:
             raise
         except Exception as error:
             self._breaks[recovery.recovery_id] += 1

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, S
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from services.recovery.controller.agent_copy import AgentCopy, await_copy_agents
 from services.recovery.controller.current_readings import CurrentReadings
@@ -44,8 +44,6 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
-ErrorT = TypeVar("ErrorT", bound=Exception)
 
 _RETRY_S: Final = 0.02
 _WATCH_S: Final = 0.01
@@ -292,7 +290,7 @@ class RecoveryRunner:
             self._purges = None
             if self._rollback is not None and not self._rollback.done():
                 self._rollback.set_exception(LeaseLost("the recovery ended before it could be cancelled"))
-        if stopped is not None:  # Before Python 3.11.4, `except*` wraps what its block raises in another group.
+        if stopped is not None:  # Not in `except*`, which would add it to the group of any other errors.
             raise stopped
 
     async def close(self) -> JournalRecord:
@@ -444,7 +442,7 @@ class RecoveryRunner:
         step, facts = command.step, _facts(self.machine.recovery)
         try:
             result = await self._result_of(command)
-        except (LeaseLost, DomainError, JournalRefused):
+        except LeaseLost, DomainError, JournalRefused:
             raise
         except Exception as error:
             if step.kind is StepKind.PUBLISH:
@@ -557,7 +555,7 @@ class RecoveryRunner:
     def _propose(self, actions: Actions) -> None:
         self._pending.propose(actions.record, boottime_ns())
 
-    async def repeat(self, write: Callable[[], Awaitable[T]], *, begins: bool = False) -> T:
+    async def repeat[T](self, write: Callable[[], Awaitable[T]], *, begins: bool = False) -> T:
         """Retry a journal write until it is answered or the lease is lost.
 
         A write that starts steps (`begins`) raises `LeaseLost` during a leadership transfer.
@@ -581,7 +579,7 @@ class RecoveryRunner:
         self.node.executor.release(sorted(keys))
 
 
-def _first(group: BaseExceptionGroup[ErrorT]) -> ErrorT:
+def _first[ErrorT: Exception](group: BaseExceptionGroup[ErrorT]) -> ErrorT:
     error: ErrorT | BaseExceptionGroup[ErrorT] = group
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Hashable, Itera
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from itertools import chain
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
@@ -47,8 +47,6 @@ from services.shared.topology.reading_update import ReadingUpdate, renewed
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import Cluster, SnapshotChanges, TopologySnapshot, clusters_named
 from services.shared.topology.value import altered
-
-T = TypeVar("T")
 
 _EVER: Final = datetime.max.replace(tzinfo=UTC)
 _FAILOVER: Final = timedelta(seconds=2)
@@ -637,7 +635,7 @@ class NodeState:
         raise ClusterUnknown(name)
 
 
-class ClusterCache(Generic[T]):
+class ClusterCache[T]:
     """A per-cluster cache. An entry expires after `longest`, or when its cluster or the registry changes."""
 
     def __init__(self, node_state: NodeState, longest: timedelta) -> None:

@@ -66,7 +66,7 @@ def find_last_old_session(work: AnyWork, lifetime: timedelta) -> int | None:
             sleep(_LIFETIME_POLL_S)
             work.guard.check_wait()
             sessions = work.session.application_activity()
-    except (PrivilegeMissing, StatementFailed):
+    except PrivilegeMissing, StatementFailed:
         return None  # The drain reports this.
     return last_id
 

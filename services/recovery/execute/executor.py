@@ -18,7 +18,7 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
@@ -75,7 +75,6 @@ from services.shared.topology.server import WaitCause
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 _SQL_HANDLERS: Final[Mapping[type[Command], Callable[[AnyWork], StepResult]]] = resolve_handlers(
     "services.recovery.execute", lambda command: command.sql_handler
@@ -401,7 +400,7 @@ class StepExecutor:
             old_count = 0
         return (*logs[:old_count], *(replace(log, is_recent=True) for log in logs[old_count:]))
 
-    async def _ask(self, instance: Instance, read: Callable[[Session], T], otherwise: T) -> T:
+    async def _ask[T](self, instance: Instance, read: Callable[[Session], T], otherwise: T) -> T:
         """Return what a function reads on a server; if that fails, return `otherwise`."""
 
         def ask() -> T:
@@ -491,7 +490,7 @@ class StepExecutor:
         self._clones.shutdown(wait=False, cancel_futures=True)
 
 
-def _in_thread(pool: Threads, call: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+def _in_thread[T](pool: Threads, call: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
     return asyncio.wrap_future(pool.submit(call, *arguments))
 
 

@@ -277,7 +277,7 @@ def release_commits(work: AnyWork, is_read_only: Callable[[], bool]) -> bool:
         if is_read_only():
             return True
         work.send(restore, bound)
-    except (ServerTimeout, ConnectionLost):  # The statement may have taken effect, and its session is closed.
+    except ServerTimeout, ConnectionLost:  # The statement may have taken effect, and its session is closed.
         with suppress(MysqlError), work.companion() as session:
             replace(work, session=session).send(restore, bound)
         raise

@@ -60,7 +60,7 @@ def _known_privileged_clients(work: AnyWork) -> list[str]:
     if not clients and work.command.was_primary:
         try:
             clients = work.session.privileged_accounts()
-        except (PrivilegeMissing, StatementFailed):
+        except PrivilegeMissing, StatementFailed:
             return [UNNAMED_CLIENT]
     if not clients and successor is not None:
         with suppress(MysqlError), work.reader(successor) as session:

@@ -212,7 +212,7 @@ def clone(work: AnyWork) -> StepResult:
     is_confirmed = True
     try:
         _copy(work, Clone(donor, login.user), login.password)
-    except (ConnectionLost, ServerTimeout):
+    except ConnectionLost, ServerTimeout:
         is_confirmed = False
     except (StatementFailed, PrivilegeMissing) as refused:
         if refused.number != _NOT_RESTARTED:

@@ -22,7 +22,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence, Set
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Final, NamedTuple, Self, TypeVar
+from typing import Final, NamedTuple, Self
 
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import LeaseLost
@@ -50,7 +50,6 @@ from services.shared.topology.value import altered
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 LOCK: Final = "primacy"
 """Name of the lock that every executor holds on a server while it changes it."""
@@ -249,7 +248,7 @@ class Session(ABC):
         """
         self._with_retry(self._connect, lambda: not self._aborted)
 
-    def _with_retry(self, attempt: Callable[[timedelta], T], may_repeat: Callable[[], bool]) -> T:
+    def _with_retry[T](self, attempt: Callable[[timedelta], T], may_repeat: Callable[[], bool]) -> T:
         return attempt(timedelta()) if self.retry is None else self.retry.run(attempt, may_repeat)
 
     def _connect(self, within: timedelta) -> None:
@@ -280,7 +279,7 @@ class Session(ABC):
         assert self._dialect is not None
         return self._dialect
 
-    def _reading(self, read: Callable[[timedelta], T], within: timedelta = READ_TIMEOUT) -> T:
+    def _reading[T](self, read: Callable[[timedelta], T], within: timedelta = READ_TIMEOUT) -> T:
         """Return the result of a round trip that changes nothing, and needs no lease.
 
         Args:

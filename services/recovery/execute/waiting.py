@@ -9,12 +9,10 @@ from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from itertools import chain, repeat
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, ServerUnreachable
 from services.shared.runtime.clock import monotonic_s, sleep
-
-T = TypeVar("T")
 
 _PAUSES_S: Final = (0.005, 0.01, 0.02, 0.05, 0.1)
 _RETRY_PAUSES_S: Final = (*_PAUSES_S, 0.25)
@@ -64,7 +62,7 @@ class RetryPolicy:
             sleep(pause_s)
             self.check()
 
-    def run(self, attempt: Callable[[timedelta], T], may_repeat: Callable[[], bool]) -> T:
+    def run[T](self, attempt: Callable[[timedelta], T], may_repeat: Callable[[], bool]) -> T:
         """Return the result of the first attempt that succeeds; each gets its time limit.
 
         Raises:

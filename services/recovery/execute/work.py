@@ -11,7 +11,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from services.recovery.core.model.operations import (
     AdmitWrites,
@@ -73,11 +73,8 @@ class StepFailed(Exception):
         self.refusal = refusal
 
 
-CommandT_co = TypeVar("CommandT_co", bound=Command, covariant=True)
-
-
 @dataclass(frozen=True, slots=True)
-class Work(Generic[CommandT_co]):
+class Work[CommandT_co: Command]:
     """One command on one server, with what it needs."""
 
     command: CommandT_co

@@ -152,7 +152,7 @@ def read_log(server: MysqlConnection, errant: Errant) -> Iterator[tuple[str, Eve
                 gtid = gtid if (gtid := gtid_of(event)) in errant else ""
                 missing -= bool(gtid) and errant.is_required(gtid)
             yield gtid, event
-    except (AccessDenied, PrivilegeMissing):
+    except AccessDenied, PrivilegeMissing:
         raise Incomplete(f"the account may not read the binary log; it needs {grant}") from None
     if missing > 0:
         raise _not_logged(errant)

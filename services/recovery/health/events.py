@@ -61,7 +61,7 @@ class _Position(NamedTuple):
     def parse(cls, token: str) -> Self:
         try:
             return cls(*(int(part, 16) for part in token.split("-")))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise InvalidField("resume_token", "is not a token of WatchEvents") from None
 
     def __str__(self) -> str:
@@ -147,7 +147,7 @@ class EventLog:
         while len(self._entries) > self._max_events:
             entry = self._entries.popleft()
             earlier = self._dropped.get(entry.cluster_id, entry.position)
-            self._dropped[entry.cluster_id] = _Position(*map(max, earlier, entry.position))
+            self._dropped[entry.cluster_id] = _Position(*map(max, earlier, entry.position, strict=False))
         for cluster_id in dict.fromkeys((*(entry.cluster_id for entry in added), _ALL) if added else ()):
             if (watchers := self._watchers.get(cluster_id)) is not None and watchers.count:
                 await watchers.publish_gradually(await self._response(cluster_id, added, self._head))
@@ -166,7 +166,7 @@ class EventLog:
             watchers.end()
         self._watchers.clear()
 
-    async def watch(self, cluster: str, resume_token: str) -> AsyncGenerator[pb.WatchEventsResponse, None]:
+    async def watch(self, cluster: str, resume_token: str) -> AsyncGenerator[pb.WatchEventsResponse]:
         """Yield the events that a client has missed, then new ones."""
         token = _Position.parse(resume_token) if resume_token else None
         if self._refusal is not None:

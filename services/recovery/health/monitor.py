@@ -128,7 +128,7 @@ class HealthMonitor:
         await asyncio.sleep(pause_s)
         self._is_late = monotonic_s() - due_s > _LATE_S and len(self._state.primaries) > _TURNS_PER_TICK
 
-    async def watch(self) -> AsyncGenerator[pb.WatchHealthResponse, None]:
+    async def watch(self) -> AsyncGenerator[pb.WatchHealthResponse]:
         """Yield the whole verdict, then its changes. Nothing is sent while the verdict cannot be refreshed."""
         await self.refresh()
         everything = pb.WatchHealthResponse(fleet=self.fleet, changed=self.clusters.values())

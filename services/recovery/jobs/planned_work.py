@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from primacy.advice.v1.impact_pb2 import Impact
 from primacy.recovery.v1.health_pb2 import ClusterHealth
@@ -83,7 +83,6 @@ _WAIT_FOR_WRITES: Final = timedelta(minutes=5)
 _SWITCHOVERS_AT_ONCE: Final = 4
 """Limit on concurrent switchovers: a site may have hundreds of primaries, and switchovers slow each other."""
 
-T = TypeVar("T")
 NextMove = Callable[[JobContext], Move | None]
 
 
@@ -455,7 +454,7 @@ class PlannedWorkRequests:
             )
         except (PlanRefused, ObserveOnly) as refusal:
             return f"{key} stays the primary: {refusal}"
-        except (RecoveryOpen, EpochChanged, NotLeader, NoLeader, DependencyUnavailable):
+        except RecoveryOpen, EpochChanged, NotLeader, NoLeader, DependencyUnavailable:
             pass  # The next call tries again.
         return ""
 
@@ -509,7 +508,7 @@ class PlannedWorkRequests:
                 return "" if move is None else move.reason
             try:
                 progress.effects += await self._make(place, move)
-            except (RecordChanged, RecoveryOpen, EpochChanged):
+            except RecordChanged, RecoveryOpen, EpochChanged:
                 return "other work in the cluster is running"
         return running
 
@@ -526,7 +525,7 @@ class PlannedWorkRequests:
             place = replace(place, software=dict(job.software))
         return place, move
 
-    async def _checked(self, job: _Job, check: Callable[[JobContext], T]) -> tuple[JobContext, T]:
+    async def _checked[T](self, job: _Job, check: Callable[[JobContext], T]) -> tuple[JobContext, T]:
         """Read the servers of a cluster; return them with the result of a check that may raise `WorkRefused`."""
 
         async def read_and_check() -> tuple[JobContext, T]:

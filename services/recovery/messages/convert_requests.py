@@ -244,7 +244,7 @@ def problems_from_request(request: health_pb2.AdviseRequest) -> list[tuple[str, 
         raise InvalidField("findings", f"has more than {_MAX_FINDINGS} entries")
     try:
         return [(finding.cluster_id, _problem_of(finding)) for finding in request.findings]
-    except (KeyError, ValueError, OverflowError):
+    except KeyError, ValueError, OverflowError:
         raise InvalidField("findings", "has an unknown kind, or advice with an invalid endpoint or time") from None
 
 

@@ -101,7 +101,7 @@ class ConsensusFollower:
     ) -> NoReturn:
         metadata, silence = (QUIET, QUIET_SILENCE) if is_quiet else ((), self._silence)
 
-        def open_stream() -> AsyncGenerator[Any, None]:
+        def open_stream() -> AsyncGenerator[Any]:
             call = method(request, metadata=metadata)
             return follow(call, "consensus", silence, has_calendar_times=has_calendar_times)
 

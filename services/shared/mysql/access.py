@@ -28,7 +28,7 @@ def tls_context(ca_file: Path | None, *, verify_names: bool) -> ssl.SSLContext:
     # Without a file, the default context would load the authorities of the system, which takes 15 ms.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if ca_file is None else ssl.create_default_context(cafile=ca_file)
     context.sslsocket_class = TlsSocket
-    # On by default since Python 3.13. The certificates that MySQL generates for itself have no key identifiers.
+    # On by default. The certificates that MySQL generates for itself have no key identifiers.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.check_hostname = ca_file is not None and verify_names
     if ca_file is None:

@@ -179,7 +179,7 @@ class Client(_Connection):  # type: ignore[misc]
             raise TimeoutError
         try:
             self._sock.do_handshake()
-        except (ssl.SSLEOFError, ssl.SSLSyscallError, ssl.SSLZeroReturnError):
+        except ssl.SSLEOFError, ssl.SSLSyscallError, ssl.SSLZeroReturnError:
             raise ConnectionResetError from None
         except ssl.SSLError:
             if self._ssl_required or self.ctx.verify_mode:

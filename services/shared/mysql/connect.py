@@ -333,7 +333,7 @@ class MysqlConnection:
             refusal = error
         try:
             self._open_session(password, with_tls=True)
-        except (CertificateUntrusted, NoCommonTls):
+        except CertificateUntrusted, NoCommonTls:
             raise refusal from None
 
     def _open_session(self, password: str, *, with_tls: bool, only_logs_in: bool = False) -> None:
@@ -363,7 +363,7 @@ class MysqlConnection:
         except LoginUnanswered:
             self._link = self._socket = None
             raise
-        except (NoCommonTls, CertificateUntrusted):
+        except NoCommonTls, CertificateUntrusted:
             self.close()
             raise
         except _CLIENT_FAILURES as error:
@@ -545,7 +545,7 @@ class MysqlConnection:
         reader = ResultReader(sparing(current.recv), columns, self._received)
         try:
             return reader.read(self._asked, before)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             if len(reader.received) > RECEIVE_SIZE:
                 return None
             self._set_low_water_mark(current, 1)
@@ -599,7 +599,7 @@ class MysqlConnection:
                 self._lengths[asked] = len(reader.received)
             self.progress += 1
             return results
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             self._asked, self._received = asked, reader.received
             # The response may be shorter than the last one: notify of every further byte.
             self._set_low_water_mark(current, 1)

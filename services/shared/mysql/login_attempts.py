@@ -81,7 +81,7 @@ class LoginAttempts:
                 return True
             try:
                 answer = connection.recv(_MAX_ANSWER)
-            except (BlockingIOError, ssl.SSLWantReadError):
+            except BlockingIOError, ssl.SSLWantReadError:
                 return False
             except OSError:
                 answer = b""

@@ -12,7 +12,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf import json_format
 from google.protobuf.message import Message
@@ -28,7 +28,6 @@ from services.shared.topology.snapshot import TopologySnapshot
 Path = tuple[str | int, ...]
 """Path of a value: names of members, and indexes in lists."""
 
-_MessageT = TypeVar("_MessageT", bound=Message)
 
 _SETS: Final = ("executed_gtid_set", "purged_gtid_set", "binlog_gtid_position")
 """GTID sets of an instance, which are checked for its flavor: a misread one could wrongly show that nothing is lost."""
@@ -66,7 +65,7 @@ class SnapshotFile:
         return any(_says(raw, name) for raw in written if (raw.get("name") or "") == channel)
 
 
-def read_message(text: str, kind: type[_MessageT]) -> _MessageT:
+def read_message[MessageT: Message](text: str, kind: type[MessageT]) -> MessageT:
     """Parse a file with one message in protobuf JSON, or raise `SnapshotFileError`."""
     return _message(_parse(text), kind, ())
 
@@ -180,7 +179,7 @@ def _without_repetition(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return members
 
 
-def _message(value: Any, kind: type[_MessageT], path: Path) -> _MessageT:
+def _message[MessageT: Message](value: Any, kind: type[MessageT], path: Path) -> MessageT:
     if not isinstance(value, dict):
         raise SnapshotFileError(path, "expected an object {…}")
     try:

@@ -17,7 +17,7 @@ from contextvars import ContextVar, copy_context
 from datetime import UTC, datetime
 from threading import Barrier
 from types import MappingProxyType
-from typing import Any, Final, Self, TextIO
+from typing import Final, Self, TextIO
 
 from services.shared.wording import escape_controls, without_url_secrets
 
@@ -45,9 +45,9 @@ class TaskThreads(ThreadPoolExecutor):
         together.wait()
         return pool
 
-    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Run a function in a thread."""
-        return super().submit(copy_context().run, fn, *args, **kwargs)
+        return super().submit(copy_context().run, lambda: fn(*args, **kwargs))
 
 
 def _fields(record: logging.LogRecord) -> dict[str, object]:

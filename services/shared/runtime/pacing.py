@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from services.shared.runtime.clock import monotonic_s
-
-T = TypeVar("T")
 
 SLICE_S: Final = 0.02
 _PAUSE_S: Final = 0.001
 """Not zero, which allows only one turn of the loop: a call needs many."""
 
 
-async def paced(items: Iterable[T]) -> AsyncIterator[T]:
+async def paced[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Yield items, and let other tasks run after each slice of time. Those tasks must not change `items`."""
     due_s = monotonic_s() + SLICE_S
     for item in items:

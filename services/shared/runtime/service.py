@@ -13,14 +13,14 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractContextManager
-from typing import Any, NoReturn, TypeAlias
+from typing import Any, NoReturn
 
 from services.shared.runtime.config.settings import ServiceSettings, load_settings, start_process
 from services.shared.runtime.process import tune_for_latency
 
-Serve: TypeAlias = Callable[[asyncio.Event], Awaitable[None]]
+type Serve = Callable[[asyncio.Event], Awaitable[None]]
 """Serves until the event is set, and then stops in order; raises `ServiceFailed`."""
-Prepare: TypeAlias = Callable[[Any], AbstractContextManager[Serve]]
+type Prepare = Callable[[Any], AbstractContextManager[Serve]]
 """Takes the settings of the service; raises `ServiceFailed`."""
 
 

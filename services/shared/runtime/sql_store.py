@@ -11,7 +11,7 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import sqlalchemy as sa
 from google.protobuf.message import DecodeError
@@ -32,10 +32,6 @@ class _Closable(Protocol):
     def close(self) -> None: ...
 
 
-T = TypeVar("T")
-StoreT = TypeVar("StoreT", bound=_Closable)
-
-
 class StoreUnusable(Exception):
     """The store cannot be opened or read; the message says where and why, without the password in its URL."""
 
@@ -52,7 +48,7 @@ def unusable(url: str, error: Exception) -> StoreUnusable:
 
 
 @contextmanager
-def loaded_store(
+def loaded_store[StoreT: _Closable, T](
     settings: ServiceSettings, service: Service, open_url: Callable[[str], StoreT], load: Callable[[StoreT], T]
 ) -> Iterator[tuple[StoreT, T]]:
     """Yield the open store of a service with its content, and then close it; or raise `ServiceFailed`."""
@@ -64,7 +60,7 @@ def loaded_store(
         yield store, content
 
 
-def _load_or_rebuild(
+def _load_or_rebuild[StoreT: _Closable, T](
     settings: ServiceSettings, service: Service, open_url: Callable[[str], StoreT], load: Callable[[StoreT], T]
 ) -> tuple[StoreT, T]:
     """Return the open store of a service with its content. A damaged file is renamed to `*.damaged`, and begun again.

@@ -16,9 +16,7 @@ from contextvars import ContextVar, copy_context
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Final, Protocol
 
 ORIGIN_TOLERANCE_US: Final = 1000
 """Two measurements of the time of the boot that differ by no more than this show no step of the wall clock."""
@@ -57,7 +55,7 @@ class System(Protocol):
     def random_bits(self, count: int) -> int:
         """Return a uniformly distributed number below `2**count`."""
 
-    def in_thread(self, call: Callable[[], T]) -> asyncio.Future[T]:
+    def in_thread[T](self, call: Callable[[], T]) -> asyncio.Future[T]:
         """Start a blocking call outside the event loop, and return its future result."""
 
 
@@ -105,7 +103,7 @@ class RealSystem:
     def random_bits(self, count: int) -> int:
         return secrets.randbits(count)
 
-    def in_thread(self, call: Callable[[], T]) -> asyncio.Future[T]:
+    def in_thread[T](self, call: Callable[[], T]) -> asyncio.Future[T]:
         return asyncio.get_running_loop().run_in_executor(None, copy_context().run, call)
 
 
@@ -129,6 +127,6 @@ def new_uuid() -> uuid.UUID:
     return uuid.UUID(int=random_bits(128), version=4)
 
 
-def in_thread(call: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+def in_thread[T](call: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
     """Start a blocking call outside the event loop, and return its future result; cancelling does not stop the call."""
     return SYSTEM.get().in_thread(partial(call, *arguments))

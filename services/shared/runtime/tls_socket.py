@@ -1,8 +1,8 @@
 """A TLS socket whose failure does not spread to the other connections of its thread.
 
-Newer versions of OpenSSL put the error of a failed write into a queue of the thread, and Python leaves it there (seen
-with OpenSSL 3.6, and Python 3.11.17 and 3.14.8). The next read of that thread that has to wait fails with the same
-error, on any connection. So a statement for a dead primary would end a session on one of its replicas.
+Newer versions of OpenSSL put the error of a failed write into a queue of the thread, and Python leaves it there.
+The next read of that thread that has to wait fails with the same error, on any connection. So a statement for a dead
+primary would end a session on one of its replicas.
 """
 
 from __future__ import annotations
@@ -10,10 +10,7 @@ from __future__ import annotations
 import contextlib
 import ssl
 from collections.abc import Callable
-from typing import Concatenate, ParamSpec, TypeVar
-
-_Arguments = ParamSpec("_Arguments")
-_Result = TypeVar("_Result")
+from typing import Concatenate
 
 
 def _clear_error_queue() -> None:
@@ -22,10 +19,10 @@ def _clear_error_queue() -> None:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers("none")
 
 
-def _clearing(
-    method: Callable[Concatenate[ssl.SSLSocket, _Arguments], _Result],
-) -> Callable[Concatenate[ssl.SSLSocket, _Arguments], _Result]:
-    def call(connection: ssl.SSLSocket, /, *arguments: _Arguments.args, **keywords: _Arguments.kwargs) -> _Result:
+def _clearing[**Arguments, Result](
+    method: Callable[Concatenate[ssl.SSLSocket, Arguments], Result],
+) -> Callable[Concatenate[ssl.SSLSocket, Arguments], Result]:
+    def call(connection: ssl.SSLSocket, /, *arguments: Arguments.args, **keywords: Arguments.kwargs) -> Result:
         try:
             return method(connection, *arguments, **keywords)
         except OSError as error:

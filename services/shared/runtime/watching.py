@@ -6,12 +6,9 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from services.shared.runtime.errors import WatcherTooSlow
-
-T = TypeVar("T")
-
 
 MAX_MERGED: Final = 100
 """How often the unread changes of a reader are merged while it reads nothing; then it is dropped."""
@@ -22,7 +19,7 @@ class WatchEnded(Exception):
     """The service is stopping: there will be no further changes."""
 
 
-class Watcher(Generic[T]):
+class Watcher[T]:
     """The changes that one reader has not read yet, oldest first."""
 
     def __init__(self, limit: int, backlog: Sequence[T] = (), merge: Callable[[Sequence[T]], T] | None = None) -> None:
@@ -81,7 +78,7 @@ class Watcher(Generic[T]):
         return change
 
 
-class Watchers(Generic[T]):
+class Watchers[T]:
     """All readers of one stream."""
 
     def __init__(self, limit: int, merge: Callable[[Sequence[T]], T] | None = None) -> None:

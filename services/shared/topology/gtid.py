@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache, reduce, wraps
 from operator import sub
-from typing import Any, Final, Generic, Protocol, Self, TypeVar
+from typing import Any, Final, Protocol, Self
 
 from services.shared.topology.gtid_intervals import GtidFormatError as GtidFormatError
 from services.shared.topology.gtid_intervals import (
@@ -183,13 +183,7 @@ UNKNOWN_GTIDS: Final[GtidSet] = _UnknownGtids("it was not read")
 _MIXED: Final = _UnknownGtids("GTIDs of MySQL and MariaDB cannot be compared")
 
 
-Key = TypeVar("Key", str, int, tuple[str, str])
-
-
-Set = TypeVar("Set", bound="_GtidMap[Any]")
-
-
-def _remembered(operation: Callable[[Set, Set], Set]) -> Callable[[Set, Set], Set]:
+def _remembered[Set: "_GtidMap[Any]"](operation: Callable[[Set, Set], Set]) -> Callable[[Set, Set], Set]:
     """Cache the last results of an operation on long sets: a plan needs the same few results about thirty times."""
     results: dict[tuple[int, int], tuple[Set, Set, Set]] = {}
 
@@ -209,7 +203,7 @@ def _remembered(operation: Callable[[Set, Set], Set]) -> Callable[[Set, Set], Se
     return remembering
 
 
-class _GtidMap(GtidSet, Generic[Key]):
+class _GtidMap[Key: (str, int, tuple[str, str])](GtidSet):
     """Transaction numbers as intervals, by their origin; the common part of both flavors.
 
     A member is either parsed intervals or the unparsed text of one server: two long sets have almost the same members,

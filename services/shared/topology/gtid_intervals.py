@@ -10,7 +10,7 @@ import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping
 from operator import itemgetter, lt
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from services.shared.topology.server import Flavor
 
@@ -111,12 +111,11 @@ def count(intervals: Intervals) -> int:
     return sum(last - first + 1 for first, last in intervals)
 
 
-Value = TypeVar("Value")
 _ENTRY: Final = 500
 """Overhead of an entry in bytes, independent of the length of its text."""
 
 
-class RecentTexts(Generic[Value]):
+class RecentTexts[Value]:
     """A thread-safe cache of values by the text from which they were parsed; its size is measured in bytes."""
 
     def __init__(self, capacity: int, per_character: int, max_entries: int) -> None:
@@ -203,7 +202,7 @@ def _checked(part: str) -> str | None:
     if _UUID.match(part) is None or _NUMBERS.fullmatch(part, _UUID_LENGTH) is None:
         return None
     numbers = list(map(int, part[_UUID_LENGTH + 1 :].replace("-", ":").split(":")))
-    if not all(map(lt, numbers, numbers[1:])):
+    if not all(map(lt, numbers, numbers[1:], strict=False)):
         return None
     _CHECKED.put(part, part)
     return part

@@ -125,7 +125,7 @@ def _with_values(
         binlog_position=positions.binlog_position,
         mariadb_gtid_state=positions.mariadb_gtid_state,
         connection_count=positions.connection_count,
-        channels=tuple(map(_channel_with_values, channels, channel_times, channel_positions)),
+        channels=tuple(map(_channel_with_values, channels, channel_times, channel_positions, strict=False)),
     )
 
 

@@ -110,7 +110,7 @@ def with_sources(replica: Instance, servers: Servers, listed_by: Collection[Inst
     sources = [source_of(replica.key, channel, servers, listed_by) for channel in replica.channels]
     if sources == [channel.source for channel in replica.channels]:
         return replica
-    return altered(replica, channels=tuple(map(_resolved, replica.channels, sources)))
+    return altered(replica, channels=tuple(map(_resolved, replica.channels, sources, strict=False)))
 
 
 def _resolved(channel: ReplicationChannel, source: InstanceKey) -> ReplicationChannel:

@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import grpc
 
 from lab.nodes.consensus_group import Group, MemberProcess
 from services.shared.runtime.rpc.status import parse_error
-
-T = TypeVar("T")
 
 CERTAIN: Final = frozenset(
     ("NOT_LEADER", "NO_LEADER", "OVERLOADED", "DEPENDENCY_UNAVAILABLE", "STALE_FENCING_TOKEN", "CLUSTER_UNKNOWN")
@@ -62,7 +60,7 @@ class GroupClient:
         self._call_s = call_s
         self._turn = 0
 
-    async def ask(
+    async def ask[T](
         self, call: Callable[[MemberProcess, float], Awaitable[T]], *, final: frozenset[str] = frozenset()
     ) -> T:
         """Return the first answer.

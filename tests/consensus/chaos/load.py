@@ -133,7 +133,7 @@ class Load:
             primary = (await asking.ask(get, final=_UNKNOWN)).primary
         except Refused:  # Nobody wrote it yet.
             self._history.answered(number, EpochRegister().initial)
-        except (NotDone, OutcomeOpen):
+        except NotDone, OutcomeOpen:
             self._history.refused(number)  # A read changes nothing.
         else:
             self._history.answered(number, Versioned(key_from_proto(primary.endpoint).host, primary.epoch))
@@ -145,7 +145,7 @@ class Load:
             if self._token:
                 try:
                     await self._recover(asking)
-                except (NotDone, OutcomeOpen):
+                except NotDone, OutcomeOpen:
                     continue
                 except Refused as refused:
                     if refused.reason not in _OVERTAKEN:  # A new holder would adopt it; this one gives up.

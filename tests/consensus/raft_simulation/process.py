@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from tests.consensus.raft_simulation.world import World
@@ -47,8 +47,7 @@ class Reply:
 
 UNKNOWN = Reply(Fate.UNKNOWN)
 NOT_DONE = Reply(Fate.NOT_DONE)
-T = TypeVar("T")
-Script = Generator[Pause | Answer, Any, T]
+type Script[T] = Generator[Pause | Answer, Any, T]
 """A script that ends with a value."""
 
 

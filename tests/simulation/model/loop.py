@@ -15,11 +15,9 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
-
-T = TypeVar("T")
 
 START_S: Final = 100_000.0
 """The clock at the start. It leaves room for uptimes that exceed every limit of the product."""
@@ -101,7 +99,7 @@ class VirtualLoop:
         heapq.heappush(self._timers, (handle.time_s, next(self._numbers), handle))
         return handle
 
-    def create_task(self, work: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
+    def create_task[T](self, work: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         return asyncio.Task(work, loop=self._as_loop, **options)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
@@ -147,7 +145,7 @@ class VirtualLoop:
                 raise AssertionError("tasks keep waking each other while no time passes")
 
 
-def run_virtually(work: Coroutine[Any, Any, T]) -> T:
+def run_virtually[T](work: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that runs in virtual time; tasks that it leaves behind are cancelled."""
     loop: Any = VirtualLoop()
     hooks = sys.get_asyncgen_hooks()

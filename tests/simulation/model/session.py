@@ -8,7 +8,7 @@ import errno
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Final, Self
 
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, ServerUnreachable, StatementFailed
 from services.shared.topology.key import InstanceKey
@@ -18,7 +18,6 @@ from tests.simulation.model.world import World
 if TYPE_CHECKING:
     from tests.simulation.model.server import Server
 
-T = TypeVar("T")
 
 _OFFLINE, _LOST, _DENIED = 3032, 2013, 1045
 _LEAVE_S: Final = 1.0
@@ -95,14 +94,14 @@ class Session:
     def is_application(self) -> bool:
         return self.account in (Account.APPLICATION, Account.PRIVILEGED)
 
-    async def read(self, look: Callable[[], T], timeout_s: float) -> T:
+    async def read[T](self, look: Callable[[], T], timeout_s: float) -> T:
         """Return what a function sees at the server, in one round trip; or raise `MysqlError`."""
         await self._arrive(timeout_s, at_process=True)
         value = look()
         await asyncio.sleep(self.server.world.delay_s(self.client, self.server.host))
         return value
 
-    async def execute(self, statement: Callable[[], Awaitable[T]], timeout_s: float, *, leaves: bool = False) -> T:
+    async def execute[T](self, statement: Callable[[], Awaitable[T]], timeout_s: float, *, leaves: bool = False) -> T:
         """Return the result of a statement, or raise `MysqlError`.
 
         A server that has received a statement executes it, even if it hangs until its client has given up.

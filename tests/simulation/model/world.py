@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from tests.simulation.model.loop import START_S, VirtualLoop
 
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from services.shared.topology.key import InstanceKey
     from tests.simulation.model.server import Server
 
-T = TypeVar("T")
 
 _EPOCH: Final = datetime(2026, 1, 1, tzinfo=UTC)
 _LAN_S: Final = 0.0002
@@ -113,7 +112,7 @@ class World:
 
     # Tasks and conditions.
 
-    def spawn(self, work: Coroutine[Any, Any, T], context: contextvars.Context | None = None) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T], context: contextvars.Context | None = None) -> asyncio.Task[T]:
         """Start a task that no other one awaits; an exception in it counts as a crash."""
         task = self.loop.create_task(work, context=context)
         self._tasks.add(task)

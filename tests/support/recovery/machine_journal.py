@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import grpc
 from primacy.consensus.v1 import journal_pb2_grpc as pb_grpc
@@ -23,8 +23,6 @@ from services.shared.runtime.rpc.status import to_status
 from tests.support.machine_script import Script
 from tests.support.recovery.fakes import FakeDirectory
 
-T = TypeVar("T")
-
 
 class _App:
     """What the servicer needs of consensus: every command is the next entry."""
@@ -33,7 +31,7 @@ class _App:
         self._script = script
         self._commands = commands
 
-    async def ask(self, kind: type[T], command: Command) -> T:
+    async def ask[T](self, kind: type[T], command: Command) -> T:
         result = self._script.apply(command)
         if isinstance(result, DomainError):
             raise result

@@ -64,7 +64,7 @@ class FakeSource:
     async def inspect(self, cluster_id: str) -> discovery_pb2.InspectResponse:
         raise DependencyUnavailable("discovery", "it has no servers")
 
-    async def watch(self) -> AsyncGenerator[TopologyEvent, None]:
+    async def watch(self) -> AsyncGenerator[TopologyEvent]:
         """Yield what the test says."""
         self.streams += 1
         while (event := await self._events.get()) is not None:

@@ -16,8 +16,6 @@ _TEST = "tests/test_a.py::test_it[crash]"
 _MAKEFILE = f"""
 lint test-versions:
 \t@echo $(or $(VERSIONS),$@) >> build/ran
-test-pythons:
-\t@echo python$(PYTHONS) >> build/ran
 test:
 \t@PYTHONPATH={REPOSITORY} {sys.executable} -B -m pytest --disable-plugin-autoload -p no:cacheprovider \
   -p tests.support.prerequisites $(WORKERS) $(TESTS)
@@ -94,15 +92,6 @@ def test_only_a_complete_latest_pass_on_a_known_commit_counts(record: Record) ->
 def test_report_fails_while_a_stage_is_missing() -> None:
     assert check("--only", "lint", "mysql-8.0") == (1, {"lint", "mysql-8.0"})
     assert check("--only") == (1, set())
-
-
-@pytest.mark.usefixtures("record")
-def test_each_python_is_a_stage_that_a_change_of_the_product_repeats() -> None:
-    options = ("--pythons", "3.11", "3.14", "--only", "python-3.11", "python-3.14")
-    assert check(*options) == (1, {"python3.11", "python3.14"})
-    assert check(*options) == (1, set())
-    commit("product.py", "")
-    assert check(*options) == (1, {"python3.11", "python3.14"})
 
 
 def test_clone_continues_from_the_committed_record(record: Record, monkeypatch: pytest.MonkeyPatch) -> None:

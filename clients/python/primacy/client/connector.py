@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from primacy.client.cache import Answer
 from primacy.client.fallback import (
@@ -36,7 +36,6 @@ from primacy.client.logins import (
 )
 
 log = logging.getLogger("primacy.client")
-T = TypeVar("T")
 
 DEFAULT_WAIT_S: Final = 30.0
 _CLOSES_ITSELF: Final = "DO GET_LOCK(CONCAT('primacy.client.', CONNECTION_ID()), 0)"
@@ -122,7 +121,7 @@ class Connector:
         follower.on_update(self._wake)
         follower.on_drain(lambda _: self._drop_idle())
 
-    def connect(self, login: Callable[[str, int], T]) -> T:
+    def connect[T](self, login: Callable[[str, int], T]) -> T:
         """Return a connection to the primary, and wait for one if necessary.
 
         Args:

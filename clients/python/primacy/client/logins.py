@@ -8,10 +8,9 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from urllib.parse import urlsplit
 
-T = TypeVar("T")
 Login = Callable[[str, int], Any]
 """Takes a host and a port, and returns a DB-API connection."""
 
@@ -80,7 +79,7 @@ def close_quietly(connection: Any) -> None:
         connection.close()
 
 
-class Attempt(Generic[T]):
+class Attempt[T]:
     """Work that runs in its own thread, and notifies a condition when it ends.
 
     Attributes:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from primacy.client.connector import Connector, Route, may_pass
 from primacy.client.follower import NoPrimary
@@ -19,7 +19,6 @@ from primacy.recovery.v1.replica_pb2 import ReadRoute, WatchReplicasRequest, Wat
 from primacy.recovery.v1.replica_pb2_grpc import ReplicaServiceStub
 
 log = logging.getLogger("primacy.client")
-T = TypeVar("T")
 
 DEFAULT_MAX_LAG_S: Final = 10.0
 _AVOIDED_S: Final = 10.0
@@ -69,7 +68,7 @@ class ReplicaConnector:
         self._streams.start()
         self.follower.on_close(self._streams.close)
 
-    def connect(self, login: Callable[[str, int], T]) -> T:
+    def connect[T](self, login: Callable[[str, int], T]) -> T:
         """Return a connection to a random fit replica, or else to the primary; otherwise like `Connector.connect`."""
         return cast(T, self.open(login)[0])
 

@@ -7,8 +7,6 @@ one `Member`. Their decisions are collected until `take_output`.
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from services.consensus.core.raft.election import Elections
 from services.consensus.core.raft.events import (
     Applied,
@@ -71,8 +69,6 @@ from services.consensus.core.raft.outputs import (
     TransferResult,
 )
 from services.consensus.core.raft.transfer import PendingTransfer
-
-T = TypeVar("T")
 
 
 class RaftCore:
@@ -435,7 +431,7 @@ class RaftCore:
         return len({member.member_id, *heard}.intersection(member.configuration.voters))
 
 
-def _taken(collected: list[T]) -> tuple[T, ...]:
+def _taken[T](collected: list[T]) -> tuple[T, ...]:
     """Return the collected items and clear the list, which is usually empty."""
     if not collected:
         return ()

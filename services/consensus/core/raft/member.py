@@ -12,7 +12,7 @@ let one faulty member end all of them: so the message is dropped, logged and cou
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from services.consensus.core.raft.backoff import Backoff
 from services.consensus.core.raft.digests import OwnDigests
@@ -266,10 +266,7 @@ class Member:
         self._lateness = max(0, best - self._preference)
 
 
-T = TypeVar("T")
-
-
-class ChangeDetector(Generic[T]):
+class ChangeDetector[T]:
     """Reports a value only when it has changed."""
 
     __slots__ = ("_value",)

@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
-from typing import Any, Final, Generic, Self, TypeVar, overload
+from typing import Any, Final, Self, overload
 
 import msgspec
 from msgspec import Struct
@@ -151,13 +151,11 @@ _CANONICAL: Final = msgspec.json.Encoder()
 _KEY_COLUMNS: Final = {name: len(shape.key) for name, shape in SHAPES.items()}
 
 
-KeyT = TypeVar("KeyT")
-
 MAX_TOUCHED: Final = 10_000
 """Number of remembered changes; a watcher that is further behind scans everything."""
 
 
-class ChangeIndex(Generic[KeyT]):
+class ChangeIndex[KeyT]:
     """Keys in the order of the log index that changed them last."""
 
     def __init__(self, known_from: int = 0) -> None:

@@ -17,7 +17,7 @@ import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from services.consensus.core.raft.model import decode_configuration, encode_configuration
 from services.consensus.core.state.machine import Mark
@@ -34,8 +34,6 @@ _ZLIB_LEVEL: Final = 1
 _LENGTH_BYTES: Final = 4
 _MAX_TEXT: Final = 64 << 20
 """Maximum size of a decompressed frame."""
-
-ParsedT = TypeVar("ParsedT")
 
 
 class SnapshotRefused(Exception):
@@ -81,7 +79,7 @@ class SnapshotReader:
         _require(self._offset == len(self._data), "there is data after the end")
         return False
 
-    def _parse_next(self, parse: Callable[[dict[str, Any]], ParsedT]) -> ParsedT:
+    def _parse_next[ParsedT](self, parse: Callable[[dict[str, Any]], ParsedT]) -> ParsedT:
         begin = self._offset + _LENGTH_BYTES
         end = begin + int.from_bytes(self._data[self._offset : begin], "big")
         _require(begin <= end <= len(self._data) and begin <= len(self._data), "it ends early")

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import typer
 from google.protobuf.message import Message
@@ -39,10 +39,6 @@ ReasonOption = Annotated[str, typer.Option(help="Reason, for the record.")]
 WhyOption = Annotated[str, typer.Option("--reason", help="Reason, for other operators; required.")]
 ForceOption = Annotated[bool, typer.Option("--force", help="Accept an unknown server or cluster.")]
 FreshOption = Annotated[bool, typer.Option("--fresh", help="Read the newest committed state; needs a quorum.")]
-
-
-RequestT = TypeVar("RequestT", bound=Message)
-ResponseT = TypeVar("ResponseT", bound=Message)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +85,7 @@ def item_command(
     return lambda declared: command(app, name, shape=shape)(with_parameters_of(declared, function))
 
 
-async def write(
+async def write[RequestT: Message, ResponseT: Message](
     suite: Suite,
     method: Method[registry_pb2_grpc.RegistryServiceAsyncStub, RequestT, ResponseT],
     request: RequestT,

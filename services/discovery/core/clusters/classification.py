@@ -133,7 +133,7 @@ def _parse_lag(text: str) -> timedelta | None:
     """Parse a lag in seconds, or None if it is invalid. A negative lag, caused by clock skew, becomes zero."""
     try:
         return reported_span(float(text))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

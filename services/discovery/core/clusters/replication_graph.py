@@ -15,15 +15,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMember, GroupMemberRole, GroupMemberState
 from services.shared.topology.value import altered
-
-_Name = TypeVar("_Name", str, InstanceKey)
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,7 +248,9 @@ def _is_online_primary(member: GroupMember) -> bool:
     return member.role is GroupMemberRole.PRIMARY and member.state is GroupMemberState.ONLINE
 
 
-def _remove_from_index(index: dict[_Name, set[InstanceKey]], name: _Name, key: InstanceKey) -> None:
+def _remove_from_index[Name: (str, InstanceKey)](
+    index: dict[Name, set[InstanceKey]], name: Name, key: InstanceKey
+) -> None:
     index[name].discard(key)
     if not index[name]:
         del index[name]

@@ -135,7 +135,7 @@ def has_only_new_positions(old: Instance, new: Instance) -> bool:
     is_same = _has_same_successful_outcome(old, new) and _are_fields_equal(
         old, new, _instance_without_positions, _semi_sync_without_times, _channel_without_positions
     )
-    return is_same and all(map(_has_similar_lag, old.channels, new.channels))
+    return is_same and all(map(_has_similar_lag, old.channels, new.channels, strict=False))
 
 
 def has_same_reported_fields(stored: Instance, probed: Instance) -> bool:
@@ -143,7 +143,7 @@ def has_same_reported_fields(stored: Instance, probed: Instance) -> bool:
     is_same = _are_fields_equal(
         stored, probed, _instance_reported_fields, _semi_sync_reported_fields, _channel_reported_fields
     )
-    return is_same and all(map(_has_similar_lag, stored.channels, probed.channels))
+    return is_same and all(map(_has_similar_lag, stored.channels, probed.channels, strict=False))
 
 
 def has_new_positions(stored: Instance, probed: Instance) -> bool:

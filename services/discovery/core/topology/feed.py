@@ -10,15 +10,12 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Generic, TypeVar
 
 from services.discovery.core.model import Delta
 from services.shared.runtime.errors import RevisionCompacted
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
-
-_Name = TypeVar("_Name", bound=Hashable)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,22 +26,22 @@ class NumberedDelta:
     delta: Delta
 
 
-class _LastChanges(Generic[_Name]):
+class _LastChanges[Name: Hashable]:
     """The revision of the last change of each server or cluster, ordered from oldest to newest."""
 
     def __init__(self) -> None:
-        self._revisions: OrderedDict[_Name, int] = OrderedDict()
+        self._revisions: OrderedDict[Name, int] = OrderedDict()
 
-    def record_changes(self, names: Iterable[_Name], revision: int) -> None:
+    def record_changes(self, names: Iterable[Name], revision: int) -> None:
         for name in names:
             self._revisions[name] = revision
             self._revisions.move_to_end(name)
 
-    def drop(self, names: Iterable[_Name]) -> None:
+    def drop(self, names: Iterable[Name]) -> None:
         for name in names:
             self._revisions.pop(name, None)
 
-    def list_changed_since(self, revision: int) -> Iterator[_Name]:
+    def list_changed_since(self, revision: int) -> Iterator[Name]:
         for name, change_revision in reversed(self._revisions.items()):
             if change_revision <= revision:
                 return

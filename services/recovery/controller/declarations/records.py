@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from primacy.advice.v1.impact_pb2 import Impact
 
@@ -35,7 +35,6 @@ from services.shared.topology.instance import Instance, endpoint_in, is_endpoint
 from services.shared.topology.key import InstanceKey
 
 AGAIN_S: Final = 0.05
-T = TypeVar("T")
 MAX_WAIT: Final = timedelta(seconds=5)
 """How long an operator's request is retried while automatic work, such as a rejoin, changes the same cluster."""
 
@@ -74,7 +73,7 @@ class Records:
         self._node = app.node
         self._state = app.node.state
 
-    async def confirmed(self, subject: str, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def confirmed[T](self, subject: str, attempt: Callable[[], Awaitable[T]]) -> T:
         """Run `attempt` like `repeating`, and read the cluster, standby or server `subject` again before a refusal."""
         self.token()
         cluster_id = ""
@@ -82,7 +81,7 @@ class Records:
             cluster_id = self._state.cluster_or_standby(subject)
         return await self._node.confirmed(cluster_id, partial(self.repeating, attempt))
 
-    async def repeating(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def repeating[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Run `attempt`, and retry for up to 5 s if the cluster record changes or a recovery is open that ends soon."""
         deadline = utc_now() + MAX_WAIT
         while True:

@@ -6,7 +6,7 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from services.recovery.core.model.operations import (
     DEFAULT_DIALECT,
@@ -20,8 +20,6 @@ from services.recovery.core.model.operations import (
 from services.shared.mysql.dialect import Dialect
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-
-OperationT = TypeVar("OperationT", bound=Operation)
 
 
 class StepKind(enum.Enum):
@@ -163,7 +161,7 @@ class Step:
         """When the step ended, or None if it has not ended or was not timed."""
         return self.start_time + self.elapsed if self.start_time is not None and self.elapsed is not None else None
 
-    def get_operations(self, kind: type[OperationT]) -> tuple[OperationT, ...]:
+    def get_operations[OperationT: Operation](self, kind: type[OperationT]) -> tuple[OperationT, ...]:
         return tuple(operation for operation in self.operations if isinstance(operation, kind))
 
 

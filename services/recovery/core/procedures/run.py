@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.cluster.cluster import Cluster
@@ -39,8 +39,6 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import has_restarted, has_run_for
 from services.shared.topology.snapshot import TopologySnapshot
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
 class Together:
@@ -57,7 +55,7 @@ class Together:
     can_do_without: Callable[[], bool] | None = None
 
 
-Procedure = Generator[Together, Sequence[StepResult], T]
+type Procedure[T] = Generator[Together, Sequence[StepResult], T]
 
 
 def execute(step: Step | Command, then: Sequence[Step] = ()) -> Procedure[StepResult]:

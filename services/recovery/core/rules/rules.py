@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from services.recovery.core.model.cluster.classify import NEW_PROCESS, State
 from services.recovery.core.model.cluster.member import Member
@@ -23,11 +23,10 @@ from services.shared.topology.role import REPLACED, Role
 Condition = Callable[[Member, DecisionInput], bool]
 Note = Role | Callable[[Member, DecisionInput], MemberRecord]
 Call = Callable[[Row, Member, DecisionInput], Iterable[Action | Wait]]
-Effect = TypeVar("Effect")
 
 
 @dataclass(frozen=True, slots=True)
-class Rule(Generic[Effect]):
+class Rule[Effect]:
     """A rule: `effect` applies to a server that has one of `roles` and one of `states`, if all `conditions` hold."""
 
     row: Row
@@ -43,7 +42,7 @@ class Rule(Generic[Effect]):
         return has_role_and_state and all(condition(member, inputs) for condition in self.conditions)
 
 
-class Table(Generic[Effect]):
+class Table[Effect]:
     """An ordered list of rules, of which the first that matches a server applies.
 
     The rules that a rule names in `after` are tried before it, wherever they stand in the list.

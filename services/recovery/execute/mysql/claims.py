@@ -68,7 +68,7 @@ class _ServerClaim:
         try:
             (row,) = self._connection.query(f"SELECT {claim_locks.HOLDER} AS holder, {foreign} AS foreign_holder")
             client = claim_locks.identify_group(self._connection.query_each, row["foreign_holder"])
-        except (MysqlError, LookupError, ValueError):
+        except MysqlError, LookupError, ValueError:
             self.close()
             return None
         self._is_free, self._is_holder = row["holder"] is None, row["holder"] == self._connection.connection_id
@@ -83,7 +83,7 @@ class _ServerClaim:
         try:
             self._connection.open()
             self._connection.query(f"SET SESSION wait_timeout = {expiry_s:.0f}")
-        except (MysqlError, OSError):
+        except MysqlError, OSError:
             self._retry_s = time.monotonic() + _AFTER_ERROR_S
             self.close()
         return self.is_open

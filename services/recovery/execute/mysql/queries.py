@@ -194,7 +194,7 @@ def read_settings(session: SqlSession, instance: Instance) -> Instance:
         return instance  # Its replication status has them.
     try:
         connections, appliers, filters = session.query(*statements_of(session, Ahead.SETTINGS))
-    except (PrivilegeMissing, StatementFailed):
+    except PrivilegeMissing, StatementFailed:
         return instance
     return replace(
         instance,
@@ -329,7 +329,7 @@ def applier_activity(session: SqlSession) -> str:
     """Return the state of an applier thread that executes, such as `altering table`; empty if none is known to."""
     try:
         appliers, waits = session.query(_select_appliers(session.dialect), _ROW_LOCK_WAITS)
-    except (PrivilegeMissing, StatementFailed):
+    except PrivilegeMissing, StatementFailed:
         return ""
     blocked = {row["id"] for row in waits}
     states = (str(row["state"]) for row in appliers if row["state"] and row["id"] not in blocked)
@@ -346,7 +346,7 @@ def uncommitted_applier_rows(session: SqlSession) -> int:
     """
     try:
         appliers, transactions = session.query(_select_appliers(session.dialect), _CHANGED_ROWS)
-    except (PrivilegeMissing, StatementFailed):
+    except PrivilegeMissing, StatementFailed:
         return 0
     ids = {row["id"] for row in appliers}
     return sum(int(row["count"]) for row in transactions if row["id"] in ids)
@@ -499,7 +499,7 @@ def replication_accounts(session: SqlSession, user: str) -> list[ReplicationUser
 def may_replicate(session: SqlSession, user: str) -> bool:
     try:
         return any(not account.has_expired for account in replication_accounts(session, user))
-    except (PrivilegeMissing, StatementFailed):
+    except PrivilegeMissing, StatementFailed:
         return True
 
 
@@ -523,7 +523,7 @@ def with_account(session: SqlSession, start: StartReplica) -> Statement:
         return Statement(plain)
     try:
         channels = [str(row["channel"]) for row in session.query(_NOT_STORED)[0]]
-    except (PrivilegeMissing, StatementFailed):
+    except PrivilegeMissing, StatementFailed:
         return Statement(plain)
     affected = [channel for channel in channels if start.channel in (None, channel)]
     account = replication_account(session, affected[0]) if len(affected) == 1 else None
@@ -538,7 +538,7 @@ def _first(session: SqlSession, *queries: str) -> ReplicationAccount | None:
     """Return the account in the first row of a query; None if it is refused or returns no account."""
     try:
         rows = [row for result in session.query(*queries) for row in result]
-    except (PrivilegeMissing, StatementFailed):
+    except PrivilegeMissing, StatementFailed:
         return None
     return _account(rows[0]) if rows else None
 
@@ -752,7 +752,7 @@ def was_shut_down(session: SqlSession, server: Instance) -> bool | None:
                 return False
     except InvalidResponse:
         raise
-    except (PrivilegeMissing, StatementFailed):
+    except PrivilegeMissing, StatementFailed:
         pass
     return None
 
@@ -823,14 +823,14 @@ def lock_holders(session: SqlSession, *, tables: bool = False) -> list[int]:
     try:
         results = session.query(_LOCK_HOLDERS, *([_TABLE_LOCKERS] if tables else []))
         return [int(row["id"]) for rows in results for row in rows]
-    except (PrivilegeMissing, StatementFailed):  # MySQL 5.7 may not have this table.
+    except PrivilegeMissing, StatementFailed:  # MySQL 5.7 may not have this table.
         return []
 
 
 def backup_lock_holders(session: SqlSession) -> set[int]:
     try:
         (rows,) = session.query(_BACKUP_LOCK_HOLDERS)
-    except (PrivilegeMissing, StatementFailed):
+    except PrivilegeMissing, StatementFailed:
         return set()
     return {int(row["id"]) for row in rows}
 
@@ -937,7 +937,7 @@ def _failed_transaction(session: SqlSession, channel: str) -> str:
     column = "APPLYING_TRANSACTION" if dialect.names_transactions else "LAST_SEEN_TRANSACTION"
     try:
         rows = session.query(_FAILED.format(column=column, channel=literal(channel)))[0]
-    except (PrivilegeMissing, StatementFailed):
+    except PrivilegeMissing, StatementFailed:
         return ""
     return str(rows[0]["gtid"]) if rows else ""
 

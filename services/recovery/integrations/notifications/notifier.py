@@ -133,7 +133,7 @@ class Notifier:
         targets = self._targets()
         # Pagers route by severity, and some drop a mere success: the example must take the path of a real alert.
         examples = (replace(example, severity=max(example.severity, target.severity)) for target in targets)
-        problems = await asyncio.gather(*map(self._send, targets, map(self._linked, examples)))
+        problems = await asyncio.gather(*map(self._send, targets, map(self._linked, examples), strict=False))
         return list(zip(targets, problems, strict=True))
 
     async def run(self) -> None:

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Final, NoReturn, Protocol, TypeVar
+from typing import Final, NoReturn, Protocol
 
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
@@ -118,9 +118,6 @@ class KeyValueStore(Protocol):
         """Release connections and threads."""
 
 
-T = TypeVar("T")
-
-
 class ClientThread:
     """Runs calls in order. After a timeout, a call continues in the thread until its sockets time out."""
 
@@ -129,7 +126,7 @@ class ClientThread:
         self._timeout_s = timeout.total_seconds()
         self._executor = ThreadPoolExecutor(1, thread_name_prefix="store")
 
-    async def run(self, call: Callable[[], T]) -> T:
+    async def run[T](self, call: Callable[[], T]) -> T:
         """Return the result of a call.
 
         Raises:

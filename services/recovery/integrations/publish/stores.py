@@ -371,7 +371,7 @@ def system_resolver(timeout: timedelta, cache: AddressCache = ADDRESSES) -> Reso
         try:
             async with asyncio.timeout(timeout_s := timeout.total_seconds()):
                 records = await asyncio.wrap_future(threads.submit(cache.resolve, server, timeout_s, math.inf))
-        except (OSError, UnicodeError):  # The latter: a label of the name is empty or too long.
+        except OSError, UnicodeError:  # The latter: a label of the name is empty or too long.
             return None
         return frozenset(str(address[0]).partition("%")[0] for _, address in records) or None
 

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection, Hashable, Mapping, 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from services.recovery.core.model.servers.inventory import Table, has_persistent_rows, list_volatile_tables
 from services.recovery.core.model.verification import MAX_KEYS, Chunk, TableCursor, TableResult
@@ -31,8 +31,6 @@ from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ReplicationFilters
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-
-T = TypeVar("T")
 
 _CHUNK_S: Final = 0.1
 """The time for which a statement should run. It holds a metadata lock, so DDL waits for as long."""
@@ -377,7 +375,7 @@ async def _require_logged(primary: _Server, table: Table) -> None:
             raise _Incomparable("a filter of the primary's binary log excludes it")
 
 
-async def _all(*calls: Awaitable[T]) -> list[T]:
+async def _all[T](*calls: Awaitable[T]) -> list[T]:
     """Return the results of calls that run side by side. An error is raised when all have ended."""
     results = []
     for outcome in await asyncio.gather(*calls, return_exceptions=True):

@@ -393,7 +393,7 @@ async def _write(node: RecoveryNode, store: ClusterStore, cluster: Cluster, know
         return False
     try:
         record = await store.update_cluster(token, cluster.record, rules.build_record_update(cluster, known))
-    except (RecordChanged, JournalUnavailable, StaleFencingToken):
+    except RecordChanged, JournalUnavailable, StaleFencingToken:
         return False
     except JournalRefused as error:
         raise DependencyUnavailable("consensus", str(error)) from None

@@ -45,7 +45,6 @@ _PROBLEMS: Final = {"tuple_type": 'is not a list, such as ["a", "b"]', "extra_fo
 _INTERNAL: Final = object()
 
 T = TypeVar("T")
-SettingsT = TypeVar("SettingsT", bound=BaseSettings)
 
 Internal = Annotated[T, _INTERNAL]
 """Marks a field that is not a setting: neither the file nor a variable can set it. It is derived from settings, or a
@@ -332,7 +331,7 @@ def _unknown(name: str, known: Iterable[str]) -> str:
     )
 
 
-def read_settings(
+def read_settings[SettingsT: BaseSettings](
     kind: type[SettingsT],
     environ: Mapping[str, str],
     internal: Mapping[str, Any] | None = None,

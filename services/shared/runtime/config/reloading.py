@@ -6,14 +6,11 @@ import logging
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Generic, TypeVar
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
-
-class Reloading(Generic[T]):
+class Reloading[T]:
     """Returns the current value of some files when it is called; thread-safe.
 
     While a file is missing, empty or invalid, as in the middle of a rewrite, the last valid value applies.
@@ -43,7 +40,7 @@ class Reloading(Generic[T]):
     def _read(self) -> list[bytes]:
         try:
             return [file.read_bytes().strip(b"\n") for file in (*self._files, *self._drop_ins())]
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return [b""]
 
     def _reload(self) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from datetime import timedelta
 from importlib.metadata import entry_points
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Final, Self, TextIO, TypeVar
+from typing import Annotated, Any, ClassVar, Final, Self, TextIO
 
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
 from pydantic_settings import BaseSettings, NoDecode, PydanticBaseSettingsSource, SettingsConfigDict
@@ -290,10 +290,7 @@ class ServiceSettings(BaseSettings):
         return ""
 
 
-SettingsT = TypeVar("SettingsT", bound=ServiceSettings)
-
-
-def load_settings(
+def load_settings[SettingsT: ServiceSettings](
     kind: type[SettingsT], environ: Mapping[str, str], internal: Mapping[str, Any] | None = None
 ) -> SettingsT:
     """Return `read_settings`; if there are mistakes, print them and exit with code 78."""

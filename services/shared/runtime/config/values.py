@@ -120,7 +120,7 @@ def parse_time(text: str) -> datetime:
     """Parse a date or a time of ISO 8601, or raise `ValueError`; without an offset, it is in this host's time zone."""
     try:
         return datetime.fromisoformat(text.strip().upper().replace(" UTC", "Z")).astimezone()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(f"{text!r} is not a time such as 2027-01-05T03:00Z") from None
 
 

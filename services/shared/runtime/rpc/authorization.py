@@ -9,7 +9,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
@@ -38,7 +38,6 @@ from services.shared.runtime.security.trust import CertificateRefused, TrustOutd
 from services.shared.wording import quoted
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 _RECHECK_S: Final = 1.0
 """How long a stream may outlast its token."""
@@ -170,7 +169,7 @@ class AuthorizationInterceptor(HandlerInterceptor):
             self._source.expiring.note_use(caller.expiring, credentials.host, wall_now())
         return caller
 
-    async def _while_admitted(
+    async def _while_admitted[T](
         self, method: str, credentials: CallerCredentials, messages: AsyncIterator[T]
     ) -> AsyncIterator[T]:
         """Forward the messages of a stream, which may last for months, and check the caller after each change."""

@@ -18,7 +18,7 @@ from contextlib import aclosing, contextmanager, nullcontext
 from datetime import timedelta
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, NoReturn, Protocol, Self, TypeVar
+from typing import Any, Final, NoReturn, Protocol, Self
 
 import grpc
 
@@ -61,8 +61,7 @@ MAX_PAUSE_S: Final = 1.0
 _NOTABLE_STEP: Final = timedelta(seconds=1)
 """People give times in whole seconds."""
 
-T = TypeVar("T")
-Take = Callable[[T, bool], Awaitable[None] | None]
+type Take[T] = Callable[[T, bool], Awaitable[None] | None]
 """Receives each message, and whether it is the first of its stream. The next one is read after it has returned."""
 Lose = Callable[[str], Awaitable[None] | None]
 """Receives the reason whenever a stream breaks or cannot be opened."""
@@ -259,7 +258,7 @@ def end_if_cancelled() -> None:
         raise asyncio.CancelledError
 
 
-async def response_or_none(call: Awaitable[T]) -> T | None:
+async def response_or_none[T](call: Awaitable[T]) -> T | None:
     """Return the response of a call, or None if it fails with any status."""
     try:
         return await call
@@ -297,7 +296,7 @@ def _expiring_when(timeout: asyncio.Timeout, is_due: Callable[[], bool]) -> Iter
 
 async def follow(
     call: Any, name: str, longest_silence: timedelta, *, has_calendar_times: bool = False
-) -> AsyncGenerator[Any, None]:
+) -> AsyncGenerator[Any]:
     """Yield the messages of a streaming call; the call is cancelled when the consumer stops.
 
     Args:
@@ -337,8 +336,8 @@ async def follow(
         call.cancel()
 
 
-async def resubscribe(
-    watch: Callable[[], AsyncGenerator[T, None]],
+async def resubscribe[T](
+    watch: Callable[[], AsyncGenerator[T]],
     take: Take[T],
     lose: Lose,
     max_pause_s: float = MAX_PAUSE_S,

@@ -6,19 +6,18 @@ import base64
 import binascii
 import json
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from services.shared.runtime.errors import InvalidField, parse_all
 
 DEFAULT_PAGE_SIZE: Final = 100
 MAX_PAGE_SIZE: Final = 1000
 
-T = TypeVar("T")
 Place = tuple[str | int, ...]
 """Sort key of an item; unique within its list."""
 
 
-def page_of(items: Sequence[T], place: Callable[[T], Place], size: int, token: str) -> tuple[Sequence[T], str]:
+def page_of[T](items: Sequence[T], place: Callable[[T], Place], size: int, token: str) -> tuple[Sequence[T], str]:
     """Return one page, and the token of the next one, empty on the last page.
 
     Args:
@@ -57,7 +56,7 @@ def parse_token(token: str) -> Place:
     """Return the sort key in a token, or raise `InvalidField`."""
     try:
         parts = json.loads(base64.b64decode(token, altchars=b"-_", validate=True))
-    except (binascii.Error, ValueError, RecursionError):
+    except binascii.Error, ValueError, RecursionError:
         raise foreign_token() from None
     if not isinstance(parts, list) or not parts or not all(isinstance(part, str | int) for part in parts):
         raise foreign_token()

@@ -64,7 +64,7 @@ def uuid_from_request(text: str, field: str) -> str:
 def _time(stamp: Timestamp, field: str) -> datetime:
     try:
         return time_from_proto(stamp)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise InvalidField(field, "is not a time between the years 1 and 9999") from None
 
 

@@ -159,7 +159,7 @@ class SharedStreams:
 
     async def watch(
         self, method: str, request: bytes, credentials: Hashable, open_stream: OpenStream
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield the responses to a call of one of `SHARED_METHODS`.
 
         Args:

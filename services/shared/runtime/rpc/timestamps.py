@@ -20,7 +20,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing, suppress
 from datetime import UTC, datetime, timedelta
 from functools import cache
-from typing import Any, Final, Self, TypeVar, cast
+from typing import Any, Final, Self, cast
 
 import grpc
 from google.protobuf import descriptor_pool, message_factory
@@ -33,8 +33,6 @@ from services.shared.runtime.clock import REAL_YEARS, boot_id, clock_offset, wal
 from services.shared.runtime.rpc.assembly import OpenChannel
 from services.shared.runtime.rpc.interceptors import HandlerInterceptor
 from services.shared.runtime.system import SYSTEM
-
-MessageT = TypeVar("MessageT", bound=Message)
 
 _METADATA: Final = "primacy-clock"
 _CLOCK: Final = re.compile(r"(\S+) (-?[0-9]{1,17}) (-?[0-9]{1,14})")
@@ -54,7 +52,7 @@ _UNCONVERTED: Final = frozenset({"primacy.recovery.v1.ConnectResponse.trust"})
 """The fields whose timestamps no recipient reads. An agent uses only the keys of the group's trust."""
 
 
-def shifted(message: MessageT, offset: timedelta) -> MessageT:
+def shifted[MessageT: Message](message: MessageT, offset: timedelta) -> MessageT:
     """Return a message with an offset added to all its timestamps; a copy, unless the offset is zero."""
     if not offset:
         return message

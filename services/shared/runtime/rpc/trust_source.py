@@ -106,7 +106,7 @@ class TrustFollower(TrustSource):
         async with open_channel(self._endpoint, self._settings) as channel:
             stub = state_pb2_grpc.StateServiceStub(channel)
 
-            def watch() -> AsyncGenerator[state_pb2.WatchTrustResponse, None]:
+            def watch() -> AsyncGenerator[state_pb2.WatchTrustResponse]:
                 call = stub.WatchTrust(state_pb2.WatchTrustRequest(), wait_for_ready=True)
                 return follow(call, f"consensus at {self._endpoint}", _MAX_SILENCE)
 

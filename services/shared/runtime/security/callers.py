@@ -45,7 +45,7 @@ class CallerCredentials:
             name, names, own, certificate, address, token = json.loads(data)
             pem = None if certificate is None else str(certificate).encode()
             return cls(Identity(str(name), frozenset(map(str, names)), own is True, pem), str(address), str(token))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise InvalidField(PRESENTED_CALLER, "does not identify a caller") from None
 
     def serialise(self) -> bytes:
@@ -82,7 +82,7 @@ class Caller:
         try:
             name, address, role, clusters = json.loads(data)
             return cls(str(name), str(address), Role(role), tuple(map(str, clusters)))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise InvalidField(FORWARDED_CALLER, "does not identify a caller") from None
 
     def serialise(self) -> bytes:

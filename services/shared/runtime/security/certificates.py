@@ -4,7 +4,7 @@ The first node of a group creates the root. Every further node creates its own s
 certificate for it from the node that admits it. So any node can admit others and renew its own certificate, and no
 private key leaves its host. The group accepts a signer only while its node is a member: see `issuers`.
 
-Certificates have the key identifiers and key usage of RFC 5280, without which Python 3.13 and later refuse them.
+Certificates have the key identifiers and key usage of RFC 5280, without which Python refuses them.
 """
 
 from __future__ import annotations

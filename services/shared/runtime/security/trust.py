@@ -164,7 +164,7 @@ class Trust:
         token = credentials.token if credentials.identity == WITHOUT_CERTIFICATE else ""
         try:
             return self.caller_of(CallerCredentials(credentials.identity, credentials.address, token), now)
-        except (CertificateRefused, CredentialMissing, TokenRefused, TrustOutdated):
+        except CertificateRefused, CredentialMissing, TokenRefused, TrustOutdated:
             return Caller(f"refused:{credentials.host}", credentials.address, Role.REFUSED)
 
     def _check_certificate(self, identity: Identity) -> None:

@@ -6,7 +6,7 @@ Instruments need only the API of OpenTelemetry. Its SDK takes 5 MB, and is impor
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypedDict
 
 import grpc
 from opentelemetry.metrics import Meter, NoOpMeter, Observation
@@ -25,7 +25,12 @@ COUNTS: Final = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024)
 """Buckets for counts."""
 
 
-def conventional(name: str) -> dict[str, str]:
+class _Naming(TypedDict):
+    name: str
+    unit: str
+
+
+def conventional(name: str) -> _Naming:
     """Return name and unit of an instrument by OpenTelemetry's conventions, from its name in Prometheus.
 
     `primacy_recovery_phase_seconds` is `primacy.recovery.phase` with the unit `s`; exporters for Prometheus undo this.

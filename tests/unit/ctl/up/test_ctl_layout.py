@@ -11,7 +11,7 @@ from services.ctl.up.layout import ServiceSpec, SuiteOptions, suite_services
 from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
-from services.shared.runtime.config.configuration import SettingsT, read_settings, service_of
+from services.shared.runtime.config.configuration import read_settings, service_of
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.values import CONFIG_VARIABLE
 
@@ -40,7 +40,7 @@ def test_suite_has_five_services_a_node_on_ports_of_their_own() -> None:
     assert sorted(ports) == [*range(6000, 6006), *range(6010, 6016), *range(6020, 6026)]
 
 
-def settings_of(kind: type[SettingsT], options: SuiteOptions = OPTIONS) -> SettingsT:
+def settings_of[SettingsT](kind: type[SettingsT], options: SuiteOptions = OPTIONS) -> SettingsT:
     spec = process(options, "node2", Service[service_of(kind).upper()])
     return read_settings(kind, {CONFIG_VARIABLE: "", **spec.environment})
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -172,10 +172,7 @@ class _Cloneable(_Replica):
         return (3862, "refused") if statement.startswith("CLONE") else super().answer(statement, facts)
 
 
-CommandT = TypeVar("CommandT", bound=Command)
-
-
-def _work(command: CommandT, session: MysqlSession, credentials: Credentials) -> Work[CommandT]:
+def _work[CommandT: Command](command: CommandT, session: MysqlSession, credentials: Credentials) -> Work[CommandT]:
     settings = ExecutorSettings(ConnectionSettings("user", "everything"), credentials=credentials)
     return Work(command, session, FakeLease(5).guard(), settings, MysqlAdapter(settings))
 
