@@ -2,7 +2,8 @@
 
 Each run starts three servers with their defaults; primacy has no policy. One application writes to the first server,
 which is then killed, or whose packets are all dropped. The outage lasts until another server acknowledges a write. The
-systems take turns. Before primacy's primary vanishes, three network outages of 1.5 s must cause no failover.
+systems take turns, and those that wait for a timeout get every third run. Before primacy's primary vanishes, three
+network outages of 1.5 s must cause no failover.
 
 `MODE` is `kill` or `vanish`, and `CELLS` a regular expression for the names of the systems. `NAME=commits` compares the
 cost of a commit.
@@ -21,6 +22,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from benchmarks.application import Application, Connection
+from benchmarks.phases import phases_of
 from benchmarks.report import percentile, progress, report, report_value, table
 from benchmarks.systems import GALERA, GROUP_REPLICATION, TUNED_GROUP_REPLICATION, System, running
 from lab import Flavor, LabInstance
@@ -59,7 +61,9 @@ async def main() -> None:
     if not (faults and systems):
         raise SystemExit(f"MODE is kill or vanish, and CELLS matches one of: {'; '.join(s.name for s in _SYSTEMS)}")
     measured = {case: Figures() for case in itertools.product(faults, systems)}
-    for _, (fault, system) in itertools.product(range(int(os.environ.get("RUNS") or "10")), measured):
+    for run, (fault, system) in itertools.product(range(int(os.environ.get("RUNS") or "10")), measured):
+        if run % 3 and not (system.nodes and fault == "kill"):
+            continue
         await _run(system, fault, figures := measured[fault, system])
         progress(f"{system.name}, {fault}: {figures.outages_ms[-1]:.0f} ms")
     for (fault, system), figures in measured.items():
@@ -93,8 +97,8 @@ async def _run(system: System, fault: str, figures: Figures) -> None:
         figures.outages_ms.append((end_time - start_time) * 1e3)
         rows = await successor.query("SELECT id FROM app.writes")
         figures.lost_count += len(application.acknowledged - {row["id"] for row in rows})
-        for phase in (await ended_recovery(suite, primary)).phases if suite else ():
-            figures.phases_ms[phase.phase].append(phase.elapsed.ToNanoseconds() / 1e6)
+        for phase, elapsed_ms in phases_of(await ended_recovery(suite, primary), start_time).items() if suite else ():
+            figures.phases_ms[phase].append(elapsed_ms)
 
 
 async def _blip(suite: Suite, primary: LabInstance, application: Application[LabInstance]) -> None:

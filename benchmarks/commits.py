@@ -32,7 +32,11 @@ _ROW_IDS: Final = itertools.count(1)
 async def main() -> None:
     for flavor, alternative in ((Flavor.MYSQL, GROUP_REPLICATION), (Flavor.MARIADB, GALERA)):
         progress(f"starting three clusters of {flavor.value}")
-        systems = (System("async", flavor, nodes=1, is_tuned=True), System("default", flavor, nodes=1), alternative)
+        systems = (
+            System("primacy, async", flavor, nodes=1, is_tuned=True),
+            System("primacy", flavor, nodes=1),
+            alternative,
+        )
         async with AsyncExitStack() as stack:
             clusters = {system.name: (await stack.enter_async_context(running(system))).servers for system in systems}
             figures = defaultdict[tuple[str, int, str], list[float]](list)

@@ -4,16 +4,23 @@ The containers of docs/how-to/deploy.md run without a limit until the cluster is
 each `kill -9` of the primary, their processes share a quota of `CORES`; the health checks of Docker are not limited. An
 application writes through HAProxy. The outage lasts from its last write on the old primary to its first on another.
 
+`MODE=start` measures the time until `up --wait` returns, for both variants of docs/how-to/staging.md, with empty
+volumes and built images.
+
 `BEFORE=commit` measures the containers of that commit first. `COMPOSE` replaces the command `docker compose`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import re
 import shlex
+import tempfile
 import time
+from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 from benchmarks.checkouts import checkouts
@@ -28,8 +35,14 @@ _PAUSE_S: Final = 0.1
 async def main() -> None:
     """Run the benchmark as the environment asks."""
     cores, runs = float(os.environ.get("CORES") or "0.5"), int(os.environ.get("RUNS") or "3")
+    compose = shlex.split(os.environ.get("COMPOSE") or "docker compose")
     for code, checkout in checkouts(os.environ.get("BEFORE", "")).items():
-        staging, outages_ms = Staging(shlex.split(os.environ.get("COMPOSE") or "docker compose"), checkout), []
+        if os.environ.get("MODE") == "start":
+            for variant in ("ci.yaml", "staging.yaml"):
+                times_s = [_measure_start_s(compose, checkout / "compose" / variant) for _ in range(runs)]
+                report("compose", "start", "until_healthy_s", times_s, variant=variant, code=code)
+            continue
+        staging, outages_ms = Staging(compose, checkout), []
         try:
             staging.compose("up", "--build", "--wait")
             for _ in range(runs):
@@ -44,6 +57,20 @@ async def main() -> None:
         finally:
             staging.compose("down", "--volumes", "--timeout=1")
         report("compose", "kill", "write_outage_ms", outages_ms, cores=cores, code=code, durability="strict")
+
+
+def _measure_start_s(compose: Sequence[str], variant: Path) -> float:
+    with tempfile.TemporaryDirectory(prefix="primacy-bench-") as directory:
+        project = {"include": [str(variant)], "configs": {"seed": {"file": str(variant.parent / "tutorial")}}}
+        (Path(directory) / "compose.yaml").write_text(json.dumps(project), encoding="utf-8")
+        staging = Staging(compose, Path(directory))
+        try:
+            staging.compose("build")
+            began_s = time.monotonic()
+            staging.compose("up", "--wait")
+            return time.monotonic() - began_s
+        finally:
+            staging.compose("down", "--volumes", "--timeout=1")
 
 
 def _list_pids(staging: Staging) -> list[int]:

@@ -13,6 +13,7 @@ application behind a real HAProxy, `client` with one whose SQLAlchemy engine use
 `FLAVOR=mariadb` measures MariaDB. There is no policy, unless `DURABILITY` sets one. Each fault waits until the
 durability is in force.
 `forwarder` is `kill` with each server behind a TCP forwarder, which accepts connections and then ends them.
+`NAME=alternatives` compares `kill` and `vanish` with Group Replication and Galera.
 `upstream` is the time until a new primary imports, on both flavours: see `upstream`.
 
 `PROFILE=backlog` depends on the time of a flush, so `TMPDIR` must be on a disk.
@@ -55,6 +56,7 @@ from primacy.recovery.v1 import policy_pb2, recovery_pb2
 from benchmarks import outages, upstream
 from benchmarks.handover import hand_over_again_and_again
 from benchmarks.late import LateFailover
+from benchmarks.phases import phases_of
 from benchmarks.profiles import PROFILES, Profile, median_usage, prepare, read_configuration, read_usage, under_load
 from benchmarks.report import percentile, progress, report, report_value, table
 from benchmarks.writable import WritableWatch
@@ -375,7 +377,8 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
             figures.added_ms.append(outage_ms - outage.duration_ns / 1e6)
         await asyncio.sleep(_AFTERWARDS_S)  # A time to watch for a second writer, not a wait for something.
     _collect(figures, outage, recovery, watch)
-    figures.phases_ms["suspect"].append(_suspect_ms(recovery, killed))
+    for phase, elapsed_ms in phases_of(recovery, killed).items():
+        figures.phases_ms[phase].append(elapsed_ms)
     successor = next(each for each in fleet if each.endpoint == outage.first.endpoint)
     figures.lost.append(len(await writer.lost_ids(successor)))
 
@@ -408,14 +411,6 @@ async def _recoveries(node: SuiteNode) -> list[recovery_pb2.Recovery]:
     return [recovery for recovery in await node.recoveries() if recovery.kind == kind]
 
 
-def _suspect_ms(recovery: recovery_pb2.Recovery, killed: float) -> float:
-    """Return the time from the kill to the first sign of it: what precedes the phases the recovery measures itself."""
-    began = recovery.start_time.ToNanoseconds() / 1e9
-    before = {"confirm", "decide"}
-    measured = sum(each.elapsed.ToTimedelta().total_seconds() for each in recovery.phases if each.phase in before)
-    return (began - measured - killed) * 1e3
-
-
 def _collect(figures: Figures, outage: Outage, recovery: recovery_pb2.Recovery, watch: WritableWatch) -> None:
     figures.outages_ms.append(outage.duration_ns / 1e6)
     if recovery.HasField("outage"):
@@ -423,8 +418,6 @@ def _collect(figures: Figures, outage: Outage, recovery: recovery_pb2.Recovery, 
     stated = f"{figures.stated_ms[-1]:.0f} ms" if recovery.HasField("outage") else "none"
     progress(f"outage: the application measured {figures.outages_ms[-1]:.0f} ms, primacy states {stated}")
     figures.double.append(watch.double_writer_samples)
-    for phase in recovery.phases:
-        figures.phases_ms[phase.phase].append(phase.elapsed.ToTimedelta().total_seconds() * 1e3)
 
 
 def _report(figures: Figures, setup: Setup) -> None:

@@ -8,14 +8,14 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from itertools import cycle, islice
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 import sqlalchemy as sa
 from google.protobuf import json_format
 from google.protobuf.message import Message
 from primacy.consensus.v1 import audit_pb2, journal_pb2, journal_pb2_grpc, state_pb2
-from primacy.recovery.v1 import health_pb2, recovery_pb2
+from primacy.recovery.v1 import recovery_pb2
 
 from lab.nodes.suite import SuiteNode
 from services.analysis.core.changelog import MAX_CHANGES, FindingChange, Unwritten
@@ -36,12 +36,19 @@ _AT_ONCE: Final = 20
 _AUDIT_BATCH: Final = 100
 
 
+class Cluster(NamedTuple):
+    cluster_id: str
+    name: str
+    primary: str
+    replica: str
+
+
 def store_url(node: SuiteNode, service: Service) -> str:
     directory: Path = node.processes[service].spec.directory
     return f"sqlite:///{next(directory.rglob(f'{service.label}*.db'))}"
 
 
-async def fill_history(node: SuiteNode, switchover_id: str, clusters: Sequence[health_pb2.ClusterHealth]) -> str:
+async def fill_history(node: SuiteNode, switchover_id: str, clusters: Sequence[Cluster]) -> str:
     """Fill the journal, the audit log, and the changes of findings and servers; return a recovery of `clusters[0]`."""
     _fill_findings(node, clusters)
     _fill_server_events(node)
@@ -55,7 +62,7 @@ def _copy(message: Message, replacements: Mapping[str, str], age: timedelta) -> 
     return json_format.Parse(text, type(message)()).SerializeToString()
 
 
-async def _fill_journal(node: SuiteNode, switchover_id: str, clusters: Sequence[health_pb2.ClusterHealth]) -> str:
+async def _fill_journal(node: SuiteNode, switchover_id: str, clusters: Sequence[Cluster]) -> str:
     journal = journal_pb2_grpc.JournalServiceStub(node.channel(Service.CONSENSUS))
     record = (await journal.GetRecord(journal_pb2.GetRecordRequest(recovery_id=switchover_id))).record
     model = recovery_pb2.Recovery.FromString(record.data)
@@ -64,9 +71,8 @@ async def _fill_journal(node: SuiteNode, switchover_id: str, clusters: Sequence[
 
     async def add(number: int) -> None:
         cluster, age = clusters[number % len(clusters)], _PERIOD * (1 - number / MAX_CLOSED)
-        replica = next(member.endpoint for member in cluster.members if member.endpoint != cluster.primary)
         is_back = (MAX_CLOSED - 1 - number) // len(clusters) % 2 == 0  # The role moves to and fro.
-        former, successor = (replica, cluster.primary) if is_back else (cluster.primary, replica)
+        former, successor = (cluster.replica, cluster.primary) if is_back else (cluster.primary, cluster.replica)
         names = {switchover_id: ids[number], model.cluster_id: cluster.cluster_id}
         data = _copy(model, names | {model.instance: former, model.successor: successor}, age)
         writer: dict[str, Any] = {"recovery_id": ids[number], "fencing_token": token}
@@ -84,7 +90,7 @@ async def _fill_journal(node: SuiteNode, switchover_id: str, clusters: Sequence[
     return ids[0]
 
 
-async def _fill_audit_log(node: SuiteNode, switchover_id: str, clusters: Sequence[health_pb2.ClusterHealth]) -> None:
+async def _fill_audit_log(node: SuiteNode, switchover_id: str, clusters: Sequence[Cluster]) -> None:
     model = next(record for record in await node.audit_records() if record.recovery_id == switchover_id)
     records = []
     for number, cluster in enumerate(islice(cycle(clusters), MAX_RECORDS[0])):
@@ -99,7 +105,7 @@ async def _fill_audit_log(node: SuiteNode, switchover_id: str, clusters: Sequenc
         )
 
 
-def _fill_findings(node: SuiteNode, clusters: Sequence[health_pb2.ClusterHealth]) -> None:
+def _fill_findings(node: SuiteNode, clusters: Sequence[Cluster]) -> None:
     """Analysis reads its store only at its start."""
     now, kinds = datetime.now(UTC), (FindingKind.NO_PROBLEM, FindingKind.UNREACHABLE_PRIMARY)
     changes = [

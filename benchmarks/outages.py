@@ -24,11 +24,12 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict, dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from primacy.recovery.v1 import recovery_pb2
 
 from benchmarks.application import Application, Connection
+from benchmarks.phases import phases_of
 from benchmarks.report import percentile, progress, report, report_value, table
 from lab import Flavor
 from lab.eventually import eventually
@@ -42,7 +43,6 @@ FAULTS: Final = ("kill", "vanish")
 DEFAULT_TIMEOUT_S: Final = 6
 _STRICT_TIMEOUT_S: Final = 2.5
 _PATIENCE_S: Final = 120
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,8 +169,8 @@ async def _run(sites: Sites, case: Case, clients: dict[str, Host], figures: Figu
         failover = await _await(sites, lambda: _ended_failover(sites, start_time))
     figures.outages_ms.append((end_time - start_time) * 1e3)
     figures.lost_count += len(application.acknowledged - await successor.rows())
-    for phase in failover.phases:
-        figures.phases_ms[phase.phase].append(phase.elapsed.ToNanoseconds() / 1e6)
+    for phase, elapsed_ms in phases_of(failover, start_time).items():
+        figures.phases_ms[phase].append(elapsed_ms)
     if case.fault == "kill":
         await primary.kill()
 
@@ -196,7 +196,7 @@ async def _ended_failover(sites: Sites, since_time: float) -> recovery_pb2.Recov
     return failovers[0]
 
 
-async def _await(sites: Sites, condition: Callable[[], Awaitable[_T]]) -> _T:
+async def _await[T](sites: Sites, condition: Callable[[], Awaitable[T]]) -> T:
     try:
         return await eventually(condition, within=_PATIENCE_S, retry_on=(NodeUnavailable, *SQL_ERRORS))
     except AssertionError:

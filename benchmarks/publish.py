@@ -35,6 +35,8 @@ _Benchmark = tuple[str, str, dict[str, str]]
 
 _FLEET: Final = {"MODE": "early,cost,kill", "REST": "60", "SECONDS": "20"}
 _QUICK: Final[tuple[_Benchmark, ...]] = (
+    ("alternatives", "alternatives", {}),
+    ("commits", "commits", {}),
     ("outages", "outages", {}),
     ("round_trips", "round_trips", {}),
     ("node", "node", {"SECONDS": "10"}),
@@ -44,7 +46,7 @@ _QUICK: Final[tuple[_Benchmark, ...]] = (
 _LONG: Final[tuple[_Benchmark, ...]] = (("availability", "availability", {}), ("reads", "reads", {}))
 """They run only on request. Otherwise their figures are kept."""
 _FULL: Final[tuple[_Benchmark, ...]] = (
-    *_QUICK[:3],
+    *_QUICK[:5],
     ("idle", "idle", {"SECONDS": "60"}),
     *(("fleet", "fleet", {"INSTANCES": size, **_FLEET}) for size in ("1000", "3000", "10000")),
     ("agent", "failover", {"PROFILE": "large", "AGENT": "1"}),
@@ -53,7 +55,7 @@ _FULL: Final[tuple[_Benchmark, ...]] = (
     ("planned", "planned", {"BUSY": "1"}),
     *_LONG,
 )
-_SEPARATE: Final = ("outages", "node", "fleet", "availability", "reads")
+_SEPARATE: Final = ("alternatives", "commits", "outages", "node", "idle", "fleet", "availability", "reads")
 """The sections that can be measured without the others."""
 _SELECTING: Final = (
     "SEED",

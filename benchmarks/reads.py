@@ -36,11 +36,12 @@ import grpc
 from google.protobuf import json_format
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from playwright.async_api import Browser, Request
+from primacy.consensus.v1 import primary_pb2
 from primacy.recovery.v1 import event_pb2, event_pb2_grpc
 
 from benchmarks.fleet import ScriptedProcess
 from benchmarks.fleet_file import document_of
-from benchmarks.full_history import fill_history, store_url
+from benchmarks.full_history import Cluster, fill_history, store_url
 from benchmarks.reading_calls import console_pages, reading_commands, reading_methods
 from benchmarks.report import percentile, progress, report, report_missing, table
 from benchmarks.wire_fleet import PORT, layout
@@ -49,8 +50,8 @@ from lab.browser import chromium
 from lab.eventually import eventually
 from lab.nodes.operator import named_shop
 from lab.nodes.suite import Suite, SuiteNode
-from services.ctl import client
-from services.ctl.failure import CtlError, Exit
+from services.ctl.failure import Exit
+from services.ctl.output import all_pages
 from services.gateway.rpc import Method
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.values import CONFIG_VARIABLE
@@ -97,6 +98,11 @@ class Scene:
         return re.sub(r"\{(\w+)\}", lambda name: self.names[name[1]], text)
 
 
+async def _list_primaries(node: SuiteNode) -> dict[str, primary_pb2.Primary]:
+    response = await all_pages(node.primary_service.ListPrimaries, primary_pb2.ListPrimariesRequest())
+    return {primary.endpoint: primary for primary in response.primaries}
+
+
 @asynccontextmanager
 async def running_scene(instances: int) -> AsyncIterator[Scene]:
     """Start everything, and fill the history."""
@@ -110,15 +116,12 @@ async def running_scene(instances: int) -> AsyncIterator[Scene]:
         seeds = (real.primary.endpoint, *(f"{cluster[0]}:{PORT}" for cluster in scripted))
         suite = await stack.enter_async_context(Suite(real, directory, nodes=1, asynchronous=True, seeds=seeds))
         node, count = suite.node(1), _REAL + sum(map(len, scripted))
-        reader = await stack.enter_async_context(client.Suite((node.node,), _CALL_S))
 
-        async def all_clusters() -> list[Any]:
-            await asyncio.sleep(count / 1000)  # A long list takes processor time from the node.
-            clusters = (await client.get_health(reader, "")).clusters
-            is_whole = sum(len(cluster.members) for cluster in clusters) == count
-            return sorted(clusters, key=lambda cluster: -len(cluster.members)) if is_whole else []
+        async def are_all_published() -> bool:
+            await asyncio.sleep(count / 2000)  # A long list takes processor time from the node.
+            return len(await _list_primaries(node)) == len(seeds)
 
-        await eventually(all_clusters, within=max(60, count / 10), retry_on=CtlError)
+        await eventually(are_all_published, within=max(60, count / 10), retry_on=grpc.aio.AioRpcError)
         progress("all clusters are published")
         operator = await named_shop(suite, real)
         files = {name: directory / name for name in ("fleet_file", "snapshot_file", "config_file")}
@@ -131,15 +134,18 @@ async def running_scene(instances: int) -> AsyncIterator[Scene]:
         first_event = (await anext(aiter(watch))).resume_token
         watch.cancel()
         await operator.run("switchover shop --choose --reason benchmark --timeout 30s", within_s=120)
-        switchover = next(recovery for recovery in await node.recoveries() if recovery.successor)
-        clusters = await eventually(all_clusters, within=max(60, count / 10), retry_on=CtlError)
+        switchover = next(recovery for recovery in await node.recoveries() if recovery.narrative.promoted)
+        pairs = [(f"{addresses[0]}:{PORT}", f"{addresses[1]}:{PORT}") for addresses in scripted]
+        published = await _list_primaries(node)
+        clusters = [
+            Cluster(published[primary].cluster_id, published[primary].alias, primary, replica)
+            for primary, replica in (*pairs, (switchover.successor, switchover.instance))
+        ]
         names = {
             "recovery": await fill_history(node, switchover.recovery_id, clusters),
             "cluster": clusters[0].name,
             "primary": clusters[0].primary,
-            "replica": next(
-                member.endpoint for member in clusters[0].members if member.endpoint != clusters[0].primary
-            ),
+            "replica": clusters[0].replica,
             "first_event": first_event,
             "recovery_endpoint": node.node.endpoint(Service.RECOVERY),
             "store_url": store_url(node, Service.CONSENSUS),

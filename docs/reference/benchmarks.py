@@ -30,15 +30,17 @@ _SERVICES: Final = ("consensus", "discovery", "analysis", "recovery", "gateway",
 _IDLE_PERCENT: Final = 15
 """Use of the processor before the run, above which the page warns of its figures."""
 _PHASES: Final = {
-    "confirm": "the replicas are probed",
-    "decide": "the nodes agree, and the gates are checked",
-    "register": "the recovery is committed",
-    "plan": "the replicas are frozen, and one is chosen",
-    "apply": "the choice is committed, and the relay log applied",
-    "promote": "the replica becomes writable",
-    "publish": "the new primary is committed",
-    "repoint": "the other replica follows it",
+    "suspect": "discovery waits for the kernel to free the memory of mysqld, and to close its connections",
+    "confirm": "analysis waits for probes of the replicas",
+    "decide": "the leader waits for the other nodes, checks the gates, and makes a dry run",
+    "register": "the leader waits for the commit of the recovery",
+    "plan": "the leader waits for the replicas to stop receiving",
+    "apply": "the leader chooses, and waits for that commit, the relay log and the guards' readings",
+    "promote": "the leader waits for the replica to become writable",
+    "publish": "routers wait for the commit of the new primary",
+    "repoint": "commits wait for the other replica, which gets its new source and logs in",
 }
+_OF_PRIMARY: Final = {"kill": "the primary is killed", "vanish": "its host vanishes"}
 _PATHS: Final = {
     "client": ("write_outage_behind_client_ms", "the application uses [the Python client](../how-to/clients.md)"),
     "haproxy": ("write_outage_behind_haproxy_ms", "the application connects through HAProxy"),
@@ -73,7 +75,6 @@ _FURTHER: Final = {
     "failover RTT_MS=40 DURABILITY=strict": "the outage at your distance; `BEFORE=commit` compares two versions",
     "failover PROFILE=busy": "the outage with 1,000 connections and a write load; needs sysbench",
     "failover MODE=stop": "a primary that hangs, and what it acknowledges when it continues",
-    "commits": "what the default durability costs a commit, against `async`",
     "sites": "sites that are cut off, short network outages, and virtual IPs",
     "consensus": "writes, elections and snapshots of the Raft group",
     "probe": "the cost of a probe",
@@ -104,6 +105,7 @@ def benchmarks_page() -> str:
         "This page shows how long a failover takes, and what primacy costs. `make benchmarks` measures the figures on"
         " your machine and writes this page. The reference has [the details](../reference/measurements.md).",
         *_machine(lines),
+        *_alternatives(_where(lines, section="alternatives"), _where(lines, section="commits")),
         *_outages(_where(lines, section="outages")),
         *_availability(_where(lines, section="availability")),
         *_idle(_where(lines, section="idle")),
@@ -119,7 +121,7 @@ def measurements_page() -> str:
         "# Measurements",
         "This page lists the details behind [Performance](../concepts/benchmarks.md), which names the hardware."
         " `make benchmarks FULL=1` also runs the benchmarks that take long.",
-        *_phases(_where(lines, section="outages", fault="kill", rtt_ms=0)),
+        *_phases(_where(lines, section="alternatives", mode="kill")),
         *_availability_cells(_where(lines, section="availability")),
         *_round_trips(_where(lines, section="round_trips")),
         *_paths(_where(lines, section="paths")),
@@ -133,27 +135,20 @@ def measurements_page() -> str:
 
 
 def with_current_figures(readme: str) -> str:
-    """Return the README with its generated part: the outages under the default durability, or else under `strict`."""
+    """Return the README with its generated part: the outages of primacy and its alternatives."""
     lines = _results()
     (machine,) = _where(lines, section="machine", of=None)
-    outages = _where(lines, section="outages", metric="write_outage_ms", rtt_ms=0)
-    durability = "default" if _where(outages, durability="default") else "strict"
-    cells = [cell for cell in _where(lines, section="availability") if _durability(cell) == durability]
+    outages = _where(lines, section="alternatives", metric="write_outage_ms")
 
-    def row(event: str, fault: str, fault_of_cells: str) -> tuple[str, ...]:
-        runs = _where(outages, fault=fault, durability=durability)
-        usual = _where(runs, timeout_s=max(_values(runs, "timeout_s")))
-        medians = (f"{_where(usual, flavor=flavor)[0]['p50'] / 1000:.1f} s" for flavor in _FLAVORS)
-        longest = _longest(cell for cell in cells if cell["mode"].split("/")[1] == fault_of_cells)
-        return event, *medians, f"{longest} s" if longest else "not measured"
+    def row(system: str) -> tuple[str, ...]:
+        medians_s = (_where(outages, system=system, mode=fault)[0]["p50"] / 1000 for fault in _OF_PRIMARY)
+        return system, *(f"{seconds:.1f} s" for seconds in medians_s)
 
+    systems = (system for system in _values(outages, "system") if "one node" not in system)
     figures = _formatted(
-        _table(
-            ("writes stop when the primary", *_FLAVORS.values(), "at most, during routine work behind HAProxy"),
-            (row("is killed", "kill", "kill"), row("loses its host", "vanish", "power-cut")),
-        ),
-        f"`make benchmarks` measured this with {_settings(durability)}, on one machine with {machine['cores']} cores"
-        " for all nodes and servers. The last column counts only cases that leave a usable replica.",
+        _table(("writes stop when", *_OF_PRIMARY.values()), map(row, systems)),
+        f"`make benchmarks` measured this with default settings, on one machine with {machine['cores']} cores for all"
+        " nodes and servers. Distance between sites, a proxy and routine work add to it.",
     )
     return _HEADLINE.sub(lambda marks: f"{marks[1]}\n\n{figures}\n{marks[2]}", readme)
 
@@ -161,10 +156,6 @@ def with_current_figures(readme: str) -> str:
 def _formatted(*blocks: str) -> str:
     options = tomllib.loads((ROOT / ".mdformat.toml").read_text(encoding="utf-8"))
     return mdformat.text("\n\n".join(blocks), options=options, extensions=options["extensions"])
-
-
-def _settings(durability: str) -> str:
-    return "the default settings" if durability == "default" else f"`--durability {durability}`"
 
 
 def _machine(lines: Sequence[Line]) -> Iterable[str]:
@@ -184,6 +175,39 @@ def _machine(lines: Sequence[Line]) -> Iterable[str]:
         yield "**Other work was running on that machine.** The times on an idle one are shorter."
 
 
+def _alternatives(lines: Sequence[Line], commits: Sequence[Line]) -> Iterable[str]:
+    outages = _where(lines, metric="write_outage_ms")
+    lost_count = sum(line["value"] for line in _where(lines, metric="lost_acknowledged_writes"))
+    blip_count = sum(line["value"] for line in _where(lines, metric="blips_without_failover"))
+    yield "## Beside Group Replication and Galera"
+    yield (
+        "In `make bench NAME=alternatives`, each system has three servers and its default settings, and primacy has"
+        " three nodes. The outage lasts from the fault until another server acknowledges a write."
+    )
+    yield _table(
+        ("write outage, ms, when", *_OF_PRIMARY.values()),
+        (
+            (system, *(_spread(*_where(outages, system=system, mode=fault)) for fault in _OF_PRIMARY))
+            for system in _values(outages, "system")
+        ),
+    )
+    yield (
+        f"These are medians of {outages[0]['n']} runs, with the shortest and the longest; cases that wait for a timeout"
+        f" get a third of the runs. Acknowledged writes lost: {lost_count:.0f}. None of {blip_count:.0f} network"
+        " outages of 1.5 s caused a failover in primacy."
+    )
+    yield "`make bench NAME=commits` inserts single rows. All servers share the processor, and have no distance."
+
+    def row(first: Line) -> tuple[str, ...]:
+        own = _where(commits, flavor=first["flavor"], system=first["system"])
+        latencies = (f"{_where(own, metric='commit_ms', clients=count)[0]['p50']:.1f}" for count in (1, 16))
+        rates = (_median(own, metric="commits_per_s", clients=count) for count in (1, 16))
+        return _FLAVORS[first["flavor"]], first["system"], *latencies, *rates
+
+    titles = ("server", "system", "commit, ms, 1 client", "16 clients", "commits a second, 1 client", "16 clients")
+    yield _table(titles, map(row, _where(commits, metric="commit_ms", clients=1)))
+
+
 def _outages(lines: Sequence[Line]) -> Iterable[str]:
     outages = _where(lines, metric="write_outage_ms")
     columns = {_server(line): {"flavor": line["flavor"]} for line in outages}
@@ -193,7 +217,7 @@ def _outages(lines: Sequence[Line]) -> Iterable[str]:
         for case in sorted({tuple(map(line.get, names)) for line in outages}, key=_order)
     ]
     lost_count = sum(line["value"] for line in _where(lines, metric="lost_acknowledged_writes"))
-    yield "## Write outage"
+    yield "## Write outage in three sites"
     yield (
         "The outage lasts from the fault of the primary until another server acknowledges a write. Each of three sites"
         " has a node with TLS and a server. The application and the leading node are in the site of the primary, and"
@@ -227,21 +251,17 @@ def _outages(lines: Sequence[Line]) -> Iterable[str]:
 
 
 def _phases(kills: Sequence[Line]) -> Iterable[str]:
-    columns = {
-        f"{name}, `{durability}`": {"flavor": flavor, "durability": durability}
-        for durability in _values(kills, "durability")
-        for flavor, name in _FLAVORS.items()
-    }
+    systems = _values(_where(kills, metric="phase_promote_ms"), "system")
     yield "## The phases of a failover"
     yield (
-        "These are the medians after `kill -9`, in milliseconds. Writes resume during `promote`, or under strict"
-        " durability when a replica has been re-pointed."
+        "These are the medians after `kill -9` in `make bench NAME=alternatives`, in milliseconds. `publish` runs"
+        " beside `repoint`, and writes resume shortly before that ends."
     )
     yield _table(
-        ("phase", "", *columns),
+        ("phase", "who waits for what", *systems),
         (
-            (f"`{phase}`", work, *(_median(kills, metric=f"phase_{phase}_ms", **column) for column in columns.values()))
-            for phase, work in _PHASES.items()
+            (f"`{phase}`", wait, *(_median(kills, metric=f"phase_{phase}_ms", system=system) for system in systems))
+            for phase, wait in _PHASES.items()
         ),
     )
 

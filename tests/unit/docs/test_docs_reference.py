@@ -39,7 +39,7 @@ def test_page_about_roles_has_the_tables_of_the_decision() -> None:
 def test_readme_has_the_measured_figures() -> None:
     readme = README.read_text(encoding="utf-8")
     assert with_current_figures(readme) == readme, "run `make docs`"
-    assert "| is killed |" in readme
+    assert "| Galera |" in readme
 
 
 def anchors_of(page: Path) -> set[str]:
