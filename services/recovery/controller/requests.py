@@ -390,7 +390,7 @@ class Requests:
         if self._policies.policy(server.cluster_id).scope_of("mode") == Scope(server.cluster_id):
             self._policies.require(server.cluster_id, server.key)  # The cluster that it leaves has a mode of its own.
         await self._wait_for_durability(cluster_id, server.key, deadline_s)
-        if (running := self._automatic_rebuild(cluster_id, server.key)) is not None:
+        if (running := self._automatic_rebuild(cluster_id, server.key, primary_donor)) is not None:
             return running
         wait_s = deadline_s - monotonic_s()
         planned = await self.plan_rebuild(instance, cluster, primary_donor=primary_donor)
@@ -404,13 +404,13 @@ class Requests:
         try:
             return await self._start(_with_options(recovery, options), epoch, expected, wait_s)
         except RecoveryOpen:
-            if (running := self._automatic_rebuild(cluster_id, server.key)) is None:
+            if (running := self._automatic_rebuild(cluster_id, server.key, primary_donor)) is None:
                 raise
             return running
 
-    def _automatic_rebuild(self, cluster_id: str, server: InstanceKey) -> Recovery | None:
-        if (record := self._state.open_record(cluster_id)) is None:
-            return None
+    def _automatic_rebuild(self, cluster_id: str, server: InstanceKey, primary_donor: bool) -> Recovery | None:
+        if primary_donor or (record := self._state.open_record(cluster_id)) is None:
+            return None  # An automatic rebuild may copy a replica, which `primary_donor` rules out.
         running = record.recovery
         is_same = (running.kind, running.failed, running.started_by) == (RecoveryKind.REBUILD, server, AUTOMATIC)
         return running if is_same and running.end_time is None else None

@@ -14,6 +14,7 @@ import pytest
 
 from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item
+from services.recovery.core.model.errors import RecoveryOpen
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, StepKind
@@ -211,6 +212,17 @@ async def test_rebuild_begins_with_what_was_told_apart_when_the_former_primary_w
         await eventually(lambda: node.consensus.records, within=5)
         (rejoin,) = node.consensus.records.values()
         assert (rejoin.recovery.kind, rejoin.recovery.extra) == (RecoveryKind.REBUILD, EXTRA)
+
+
+async def test_request_follows_an_automatic_rebuild_unless_it_names_another_donor() -> None:
+    async with beside_fenced_primary(Policy(rebuild_automatically=True)) as node:
+        node.executor.hold_before = StepKind.COPY
+        await eventually(lambda: node.executor.holding, within=5)
+        node.echo()
+        (automatic,) = node.consensus.records
+        assert (await node.app.requests.start_rebuild(P, "", "", "ada")).recovery_id == automatic
+        with pytest.raises(RecoveryOpen):
+            await node.app.requests.start_rebuild(P, "", "", "ada", primary_donor=True)
 
 
 async def test_nothing_is_copied_after_a_failed_export() -> None:
