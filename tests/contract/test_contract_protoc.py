@@ -45,6 +45,7 @@ async def test_go_example_compiles_with_the_stubs(tmp_path: Path) -> None:
         {documented_commands("go")}
         cd program
         go mod edit -require primacy@v0.0.0 -replace primacy=../stubs/go
+        go mod tidy
         go build . primacy/...
     """
     await run_in_clone(tmp_path, commands, needs="go")
