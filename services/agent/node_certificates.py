@@ -10,7 +10,7 @@ import asyncio
 import ssl
 from collections.abc import Sequence
 from contextlib import closing
-from typing import Any, Final
+from typing import Final
 
 from primacy.consensus.v1.state_pb2 import TrustState
 
@@ -42,8 +42,8 @@ async def _handshake(host: str, address: str, port: int, settings: AgentSettings
                 context.load_cert_chain(settings.tls.cert_file, settings.tls.key_file, password="")
                 context.set_alpn_protocols(["h2"])
                 await writer.start_tls(context, server_hostname=host)
-                connection: Any = writer.get_extra_info("ssl_object")._sslobj  # The method is public from Python 3.13.
-                own, *issuers = (certificate.public_bytes().encode() for certificate in connection.get_verified_chain())
+                chain = writer.get_extra_info("ssl_object").get_verified_chain()
+                own, *issuers = (ssl.DER_cert_to_PEM_cert(certificate).encode() for certificate in chain)
     except TimeoutError:
         raise OSError(f"no TLS handshake within {_HANDSHAKE_S:g} s") from None
     return Identity(host, certificate=own, chain=b"".join(issuers))
