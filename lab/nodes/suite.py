@@ -438,6 +438,8 @@ class Suite:
 
     async def set_policy(self, **values: Any) -> None:
         """Replace the policy of the fleet. An asynchronous suite stays so, unless the values say otherwise."""
+        if "fence_required" in values:  # Version 3 refuses it beside `availability-first`.
+            await self.await_group_version()
         if self._asynchronous and not values.keys() & {"durability", "loss_rule"}:
             values["loss_rule"] = LossRule.AVAILABILITY_FIRST
         request = registry_pb2.SetPolicyRequest(

@@ -1,7 +1,7 @@
 """The tests that run on MySQL 5.7, and a pytest plugin that selects them for `PRIMACY_LAB_MYSQL=5.7 pytest -m mysql`.
 
-The other tests on real servers may assume MySQL 8.0. `docs/reference/mysql-57.md` describes this selection, so change both
-together.
+The other tests on real servers may assume MySQL 8.0. `docs/reference/mysql-57.md` describes this selection, so change
+both together.
 """
 
 from __future__ import annotations

@@ -352,7 +352,7 @@ async def test_a_replica_that_verifies_its_source_verifies_the_agent(
             for replica in world.fleet.replicas:
                 verify = f"{change} {word}_SSL = 1, {word}_SSL_CA = '{certificate.ca}'"
                 await replica.execute("STOP REPLICA", verify, "START REPLICA")
-                await world.command("discover", replica.endpoint)
+                await world.command("discover", replica.endpoint, "--output", "json")
 
             async def are_known() -> bool:
                 return (await world.command("topology", "--output", "json")).count(str(certificate.ca)) == 2

@@ -61,8 +61,7 @@ class FakeRegistry:
         yield registry_pb2.WatchRegistryResponse(complete=True)
         while True:
             try:
-                async with asyncio.timeout(0.5):
-                    yield await self.messages.get()
+                yield await asyncio.wait_for(self.messages.get(), 0.5)
             except TimeoutError:
                 yield registry_pb2.WatchRegistryResponse(complete=True)
 
@@ -71,8 +70,7 @@ class FakeRegistry:
         while True:
             yield journal_pb2.WatchRecordsResponse()
             with suppress(TimeoutError):
-                async with asyncio.timeout(0.5):
-                    yield await self.records.get()
+                yield await asyncio.wait_for(self.records.get(), 0.5)
 
     def say(self, **items: list[registry_pb2.RegistryItem]) -> None:
         """Tell of changed or removed items."""
