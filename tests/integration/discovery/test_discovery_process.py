@@ -15,7 +15,7 @@ from tests.support.standalone import StandaloneService
     [
         pytest.param({"POLL": "5"}, 78, "PRIMACY_DISCOVERY_POLL", id="duration_without_unit"),
         pytest.param({"POLL": "0s"}, 78, "POLL: must be longer", id="no_pause"),
-        pytest.param({"SEEDS": '["nonsense"]'}, 78, "PRIMACY_DISCOVERY_SEEDS", id="bad_seed"),
+        pytest.param({"SEEDS": '["db1:port"]'}, 78, "PRIMACY_DISCOVERY_SEEDS", id="bad_seed"),
         pytest.param({"SEED": '["a:1"]'}, 78, "did you mean PRIMACY_DISCOVERY_SEEDS?", id="misspelt"),
         pytest.param({"LOG_LEVEL": "LOUD"}, 78, "LOUD", id="no_such_level"),
         pytest.param({"MYSQL_PASSWORD_FILE": "/no/such/file"}, 78, "/no/such/file", id="no_password_file"),
