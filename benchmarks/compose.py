@@ -36,7 +36,7 @@ async def main() -> None:
     """Run the benchmark as the environment asks."""
     cores, runs = float(os.environ.get("CORES") or "0.5"), int(os.environ.get("RUNS") or "3")
     compose = shlex.split(os.environ.get("COMPOSE") or "docker compose")
-    for code, checkout in checkouts(os.environ.get("BEFORE", "")).items():
+    for code, checkout in (await asyncio.to_thread(checkouts, os.environ.get("BEFORE", ""))).items():
         if os.environ.get("MODE") == "start":
             for variant in ("ci.yaml", "staging.yaml"):
                 times_s = [_measure_start_s(compose, checkout / "compose" / variant) for _ in range(runs)]

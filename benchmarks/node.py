@@ -122,7 +122,8 @@ async def main() -> None:
     counts = map(int, (os.environ.get("NODES") or "1,3").split(","))
     for count in counts:
         progress(f"nodes: {count}")
-        for code, figures in (await _measure(count, checkouts(os.environ.get("BEFORE", "")))).items():
+        compared = await asyncio.to_thread(checkouts, os.environ.get("BEFORE", ""))
+        for code, figures in (await _measure(count, compared)).items():
             columns[f"{count} {code}"] = figures
             for (metric, durability), values in figures.items():
                 report(BENCH, "up", metric, values, nodes=count, code=code, durability=durability)

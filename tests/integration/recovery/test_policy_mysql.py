@@ -145,7 +145,8 @@ async def test_observe_and_advise_send_no_changing_statement_whoever_asks(tmp_pa
             async def recorded() -> list[audit_pb2.AuditRecord]:
                 found = await node.audit_records()
                 called = [each.method.rpartition("/")[2] for each in found]
-                assert called == [*changes, "SetPolicy", "StartRecovery", "SetPolicy"]
+                assert called[1:] == [*changes, "SetPolicy", "StartRecovery", "SetPolicy"]
+                assert found[0].claimed_name == "test"  # The suite has declined the default durability.
                 return found
 
             records = await eventually(recorded, within=10, message=suite.logs)

@@ -16,6 +16,7 @@ from primacy.consensus.v1 import registry_pb2
 
 from lab.eventually import eventually
 from lab.nodes.consensus_group import MemberProcess, consensus_group, new_id
+from lab.nodes.registry_items import policy_item
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseHolder
@@ -25,6 +26,8 @@ from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import InterruptedStep, RecoverySelection
 from services.recovery.core.model.step import RecoveryState
+from services.shared.registry.items import FLEET
+from services.shared.registry.policy import LossRule
 from services.shared.runtime.clock import boot_id, boottime_ns
 from services.shared.runtime.errors import RecoveryUnknown
 from tests.support.recovery.executor import FakeExecutor
@@ -96,6 +99,9 @@ async def beside(tmp_path: Path) -> AsyncIterator[Beside]:
         await group.leader()
         beside = Beside(member)
         await beside.switch("off")
+        policy = policy_item(FLEET, loss_rule=LossRule.AVAILABILITY_FIRST)  # The servers have no semi-sync.
+        request = registry_pb2.SetPolicyRequest(request_id=new_id(), owner="ada", reason="setup", policy=policy)
+        await member.registry.SetPolicy(request, timeout=5)
         task = asyncio.create_task(beside.run())
         yield beside
         task.cancel()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +19,6 @@ from services.shared.group_version import MAX_GROUP_VERSION
 from tests.integration.suite.test_suite_previous_release import await_agreement, run
 from tests.support.name_server import Response
 from tests.support.named_servers import NamedServers, run_with_names
-from tests.support.release_stores import STORES
 
 pytestmark = pytest.mark.timeout(400)
 FLAVORS: Final = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
@@ -137,5 +137,5 @@ async def upgrade_under_alias(servers: NamedServers, checkout: str) -> None:
 
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_primary_recorded_under_an_alias_keeps_its_identity(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    previous = checkout_of((STORES / "0.2.0" / "commit").read_text().strip())
+    previous = await asyncio.to_thread(checkout_of, "v0.2.0")
     await run_with_names(upgrade_under_alias, lab, tmp_path, flavor, str(previous))
