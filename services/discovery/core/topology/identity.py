@@ -8,8 +8,8 @@ For example, db9 of cluster B reports a new channel from db1 of cluster A. The r
 among its replicas.
 
 The functions `why_...` return the reason for rejecting the reading `probed`, or "" if it is accepted.
-`expected_cluster_ids` are the server's current cluster or, for a new server, the clusters of the servers that report
-it.
+`expected_cluster_ids` are the server's current cluster and, for a new or stray server, the clusters of the servers that
+report it.
 """
 
 from __future__ import annotations
@@ -55,6 +55,8 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
         )  # fmt: skip
         return next(filter(None, refusals), "")
     expected_cluster_ids = {old.cluster_id}
+    if _is_stray(topology, old):
+        expected_cluster_ids |= {reporter.cluster_id for reporter in topology.get_reporters(old.key)}
     has_new_identity = get_identity(old) != get_identity(probed)
     if has_new_identity and (reason := _why_foreign_uuid(topology, probed, expected_cluster_ids)):
         return reason
@@ -79,6 +81,16 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
     if probed.group is not None and (old.group is None or old.group.name != probed.group.name):
         return _why_foreign_group(topology, probed, expected_cluster_ids)
     return ""
+
+
+def _is_stray(topology: Topology, server: Instance) -> bool:
+    """Return whether a server is alone in a cluster without a record, so that it has no more standing than a new one.
+
+    Example: an alias moves to db2, and its first probe is too slow to show that this is the known MariaDB process. The
+    alias is listed as another server. The next probe recognizes db2, which is no claim to a foreign cluster.
+    """
+    is_alone = len(topology.get_member_keys(server.cluster_id)) == 1
+    return is_alone and not topology.find_recorded_cluster_id(server.server_uuid)
 
 
 def _advise_rediscovery(probed: Instance) -> str:

@@ -143,3 +143,18 @@ def test_server_with_a_copied_uuid_goes_on_when_its_cluster_changes() -> None:
             assert (y.sources, y.reading.last_check_valid) == ((key("x"),), True), y.reading.error
 
     run_virtually(scenario())
+
+
+@pytest.mark.parametrize("is_reported", [True, False])
+@pytest.mark.parametrize("flavor", [Flavor.MYSQL, Flavor.MARIADB])
+def test_endpoint_that_was_listed_alone_joins_the_cluster_that_reports_it(flavor: Flavor, is_reported: bool) -> None:
+    """A slow first probe cannot show that an alias leads to a known MariaDB server."""
+
+    async def scenario() -> None:
+        primary = read("p", replicas="rv" if is_reported else "r")
+        async with Watched(*(of_flavor(flavor, server) for server in (primary, read("r", "p"), read("v")))) as watched:
+            watched.prober.answers[key("v")] = of_flavor(flavor, read("v", "p", of="r"))
+            await asyncio.sleep(10)
+            assert (key("v") not in watched.topology.instances) == is_reported
+
+    run_virtually(scenario())
