@@ -40,7 +40,8 @@ async def test_accounts_admit_only_nodes_and_servers_and_follow_new_ones(flavor)
         nodes = {node.host.address for node in world.nodes}
         assert await hosts_of(second, "primacy") == await hosts_of(second, "primacy_reader") == nodes
         password = (world.directory / "dc1/etc/password").read_text().strip()
-        with pytest.raises(pymysql.OperationalError, match="1045"):
+        # MySQL answers for an unknown account with a random plugin, and 1524 if that is not loaded.
+        with pytest.raises(pymysql.OperationalError, match=r"1045|1524"):
             await asyncio.to_thread(connect, second.host, first.host.address, Account("primacy", password), 5)
         await world.start_applications(["dc1"])
         await await_health(world)
