@@ -18,6 +18,7 @@ from services.recovery.core.model.steps.fence import FenceResult
 from services.recovery.core.procedures.safety.no_avoidable_loss import (
     find_abandoned,
     find_fetchable,
+    find_hidden_by_own_writes,
     is_connected_to_current_process,
     why_abandons,
     why_not_reconnect,
@@ -593,3 +594,20 @@ def test_connected_replica_is_fed_unless_it_reads_a_file_from_before_a_setback()
     assert is_connected_to_current_process(SEEMS_FED, replace(SET_BACK, setback=None))
     assert is_connected_to_current_process(SEEMS_FED, replace(SET_BACK, binlog_position=None))
     assert is_connected_to_current_process(replica("a", io_state=ThreadState.ON), SET_BACK)
+
+
+AT_105 = mariadb_primary(executed_gtid_set="0-1-105")
+WRITER = replace(WROTE_ON, server_id=7)
+HIDDEN: dict[str, tuple[list[Instance], str]] = {
+    "its own write has a higher number": ([AT_105, WRITER], "0-1-101-105"),
+    "a reachable server has them": ([AT_105, WRITER, mariadb_replica("b", 105)], ""),
+    "it has not written": ([AT_105, mariadb_replica("a")], ""),
+    "the primary's position is unreadable": ([replace(AT_105, executed_gtid_set="0-1-105,?"), WRITER], ""),
+    "MySQL": ([primary(executed_gtid_set=gtids(105)), replica("a", executed_gtid_set=OWN)], ""),
+}
+
+
+@pytest.mark.parametrize(("servers", "expected"), HIDDEN.values(), ids=HIDDEN)
+def test_own_writes_hide_only_what_no_reachable_server_has(servers: list[Instance], expected: str) -> None:
+    hidden = find_hidden_by_own_writes(situation(*servers), servers[1])
+    assert (hidden.is_known, str(hidden)) == (True, expected)
