@@ -62,7 +62,8 @@ class Architecture:
 
 
 _AMD64: Final = Architecture("amd64", "x86_64", "linux-64", _CONDA_PACKAGES)
-_ICU: Final = {"icu": "78.3"}  # The only build of that SQLite for arm64 is linked with it.
+# SQLite for arm64 is linked with ICU, which needs a newer C++ library than Debian 12 has.
+_ICU: Final = {"icu": "78.3", "libstdcxx": "16.2.0", "libgcc": "16.2.0"}
 _ARM64: Final = Architecture("arm64", "aarch64", "linux-aarch64", _CONDA_PACKAGES | _ICU)
 ARCHITECTURES: Final = {architecture.name: architecture for architecture in (_AMD64, _ARM64)}
 
