@@ -168,9 +168,9 @@ def _machine(lines: Sequence[Line]) -> Iterable[str]:
         f"Nodes, servers and applications shared one machine with {hardware(machine)}. The speed of a virtual machine"
         " can halve from one minute to the next, so repeat a comparison before you trust a ratio below two."
     )
-    yield from (
-        f"The section `{run['of']}` ran on {hardware(run)}." for run in runs if hardware(run) != hardware(machine)
-    )
+    for other in sorted({hardware(run) for run in runs} - {hardware(machine)}):
+        sections = ", ".join(f"`{run['of']}`" for run in runs if hardware(run) == other)
+        yield f"These sections ran on {other}: {sections}."
     if any(run["busy_percent"] > _IDLE_PERCENT for run in runs):
         yield "**Other work was running on that machine.** The times on an idle one are shorter."
 
@@ -313,7 +313,9 @@ def _availability(cells: Sequence[Line]) -> Iterable[str]:
         "The table leaves out the cases in which the work leaves no usable replica, so that writes may wait until a"
         " server returns. A pair that loses its replica waits for `--degrade-after` or the semi-sync timeout, also"
         " without a fault. The reference has"
-        " [each case](../reference/measurements.md#availability-during-routine-work)."
+        " [each case](../reference/measurements.md#availability-during-routine-work). After three failovers in an"
+        " hour, [the cooldown](../how-to/policies.md#the-failover-cooldown) makes writes wait for a rebooting"
+        " primary."
     )
     yield (
         f"Of the {len(cells)} cases, {sum(bool(cell['failures']) for cell in cells)} failed. Acknowledged writes lost:"
@@ -353,7 +355,8 @@ def _availability_cells(cells: Sequence[Line]) -> Iterable[str]:
         " It waits only for the network, a switchover, or the timeout of a pair that has lost its replica.\n"
         "- When the primary dies, writes resume within 10 s plus those timeouts, or 16 s after a power cut, if a DBA"
         " would promote a replica without hesitation.\n"
-        "- No acknowledged write is lost, the cluster heals without a person, and the status is true."
+        "- No acknowledged write is lost, the status is true, and the cluster heals without a person. The exception"
+        " is a former primary with extra commits after a power cut, which is rebuilt on request."
     )
     if not cells:
         return
