@@ -18,7 +18,7 @@ from types import SimpleNamespace
 from typing import Any, Final, cast
 
 import pymysql
-from pymysql.constants import COMMAND
+from pymysql.constants import CLIENT, COMMAND
 from pymysql.protocol import FieldDescriptorPacket, MysqlPacket
 
 from services.shared.mysql.pins import NO_KEY, hash_certificate, hash_rsa_key
@@ -151,6 +151,8 @@ class Client(_Connection):  # type: ignore[misc]
         self._ends_s: float | None = None
         super().__init__(**options)
         self._ssl_required = self._ssl_required and tls_required
+        # PyMySQL sets this flag again if the server offers TLS. MySQL without TLS refuses a login that has it.
+        self.client_flag &= ~CLIENT.SSL
         if self.ssl:  # The handshake starts when `_sock` is the new socket, so that another thread can shut it down.
             wrap_socket = partial(self.ctx.wrap_socket, do_handshake_on_connect=False)
             self.ctx = SimpleNamespace(wrap_socket=wrap_socket, verify_mode=self.ctx.verify_mode)
