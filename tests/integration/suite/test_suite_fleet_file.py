@@ -82,8 +82,11 @@ async def test_one_apply_takes_an_empty_group_to_twenty_declared_clusters(lab, t
             assert not await _waits_for_replicas(logs)
             changed = {recovery.instance for recovery in await suite.node(1).recoveries()}
             assert changed.isdisjoint(watched.endpoints)
-            for node in suite.nodes:
-                assert len(await node.instances()) == 58
+
+            async def all_nodes_know_all() -> bool:  # The call waits only for the discovery of the leader.
+                return all([len(await node.instances()) == 58 for node in suite.nodes])
+
+            await eventually(all_nodes_know_all, within=60)
 
             async def standby_follows() -> bool:  # Enabling semi-sync restarts its receiver.
                 (standby,) = json.loads(await operator.run("cluster standby show dr --output json"))["standbys"]
