@@ -381,7 +381,7 @@ def _availability_cells(cells: Sequence[Line]) -> Iterable[str]:
     )
     yield _environments(cells)
     yield (
-        f"The run had `SEED={cells[0]['seed']}`, {cells[0]['nodes']} nodes for each cluster, and a median load average"
+        f"The table is for `SEED={cells[0]['seed']}` and {cells[0]['nodes']} nodes a cluster, at a median load average"
         f" of {statistics.median(cell['load_average'] for cell in cells):.0f}."
     )
     if failed := [cell for cell in cells if cell["failures"]]:
