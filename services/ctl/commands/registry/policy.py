@@ -179,13 +179,13 @@ async def set_policy(
     if "durability" in values and request.policy.instance:
         problem = "durability is set for a cluster or the fleet, not for one server"
         raise CtlError(f"{problem}; name the cluster as `primacy cluster primaries` lists it", Exit.USAGE)
+    await _show_excluded(session, request.policy)
     is_bound = not yes and can_ask(session.output)
     if not (plan or is_bound or "durability" in values):
         await _store(session, request, scope, None)
         return
     with suggesting_force():
         planned = await dry_run(session, REGISTRY.call(lambda stub: stub.SetPolicy, request))
-    await _show_excluded(session, request.policy)
     if "durability" in values:
         await _set_durability(session, request, scope, planned.impact, only_plan=plan, full=full, is_bound=is_bound)
     elif plan:
