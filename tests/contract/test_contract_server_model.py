@@ -115,6 +115,10 @@ async def test_kill_ends_wait(servers: RealServers) -> None:
     await check_difference(servers, "kill_ends_wait", *WAITING_COMMIT, *ending)
 
 
+async def test_a_commit_waits_after_an_interruption_of_the_wait(servers: RealServers) -> None:
+    await check(servers, *send("a", WAIT_FOR_REPLICAS, op.InterruptWait()), Write("a", 1))
+
+
 async def test_shutdown_acknowledges(servers: RealServers) -> None:
     await check_difference(servers, "shutdown_acknowledges", *WAITING_COMMIT, *restart("a", Event.SHUT_DOWN))
 

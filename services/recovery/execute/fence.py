@@ -8,7 +8,8 @@ to every client that is still connected. `offline_mode` does not keep privileged
 2. The global read lock is requested. Every new write queues behind the request. The pending statement would not do
    for that: it releases its own lock between setting `read_only` and `super_read_only`, and privileged writes pass.
 3. The sessions of applications are killed. No client is then left with a write in progress.
-4. Only then is the wait switched off. The commits end, the pending statement completes, and the queued writes fail.
+4. Only then is the wait interrupted. The commits end, the pending statement completes, and the queued writes fail.
+   The wait is never left off on a writable server, so the proof by semi-sync holds wherever the fence is cut short.
 
 On MariaDB a killed session stops waiting, and one statement does everything: see `RefuseAllWrites`. Privileged sessions
 can override it, so the global read lock is kept as well. A server without that lock is judged by its own position.
@@ -19,15 +20,16 @@ and locked out instead, and a later fence does the rest.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import (
     AllowWriteTransactions,
+    InterruptWait,
     Kill,
     KillSessions,
     Operation,
@@ -59,7 +61,7 @@ from services.recovery.execute.work import (
     end_application_sessions,
     keep_read_lock,
 )
-from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, StatementFailed
+from services.shared.mysql.errors import ConnectionLost, MysqlError, StatementFailed
 from services.shared.mysql.own_writes import own_position
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.topology.instance import Instance
@@ -69,6 +71,7 @@ _GRACE: Final = timedelta(milliseconds=100)
 """How long a fence lets running statements end by themselves."""
 _MAX_PENDING: Final = timedelta(seconds=2.5)
 """How long `super_read_only` may stay pending after that; a fence has 5 s in all."""
+_RELEASE_EVERY_S: Final = 0.05
 _LOCK_TIMEOUT: Final = timedelta(seconds=10)
 """Much longer: the lock request must not expire while commits are acknowledged without replicas."""
 
@@ -253,12 +256,9 @@ def _end_writes(work: AnyWork, pending: Future[None], pending_id: int) -> int:
         clients = {client.id for client in application_sessions(work)}
         killed = {client for client in clients if work.session.kill(client, work.guard)}
         survivors = _writers_among(work, clients - killed)
-        releases = queued and not survivors and not pending.done() and monotonic_s() < deadline_s
-
-        def is_read_only() -> bool:
-            return work.adapter.wait(pending, max(deadline_s - monotonic_s(), 0)) and pending.exception() is None
-
-        if release_commits(work, is_read_only) if releases else is_read_only():
+        if queued and not survivors:
+            _release_commits(work, pending, deadline_s)
+        if work.adapter.wait(pending, max(deadline_s - monotonic_s(), 0)) and pending.exception() is None:
             return len(killed)
     if pending.done():
         pending.result()
@@ -269,19 +269,11 @@ def _end_writes(work: AnyWork, pending: Future[None], pending_id: int) -> int:
     raise StatementFailed(str(work.session.key), 0, problem)
 
 
-def release_commits(work: AnyWork, is_read_only: Callable[[], bool]) -> bool:
-    """Switch the wait for replicas off, and on again unless the server becomes read-only; return whether it does."""
-    restore, bound = SetSemiSync(source=True), work.limits.fence_statement
-    try:
-        work.send(SetSemiSync(source=False))
-        if is_read_only():
-            return True
-        work.send(restore, bound)
-    except ServerTimeout, ConnectionLost:  # The statement may have taken effect, and its session is closed.
-        with suppress(MysqlError), work.companion() as session:
-            replace(work, session=session).send(restore, bound)
-        raise
-    return False
+def _release_commits(work: AnyWork, pending: Future[None], deadline_s: float) -> None:
+    """End the waiting commits, and those that have queued behind them, until `super_read_only` is set."""
+    while not pending.done() and monotonic_s() < deadline_s:
+        work.send(InterruptWait())
+        work.adapter.wait(pending, _RELEASE_EVERY_S)
 
 
 @contextmanager

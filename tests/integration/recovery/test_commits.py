@@ -114,6 +114,24 @@ async def test_no_waiting_commit_is_acknowledged_to_privileged_clients_that_reco
         assert not acknowledged(applications)
 
 
+@pytest.mark.mysql
+async def test_commits_wait_again_after_each_statement_of_their_release() -> None:
+    async with semi_synchronous("p", Flavor.MYSQL) as world:
+        p = world.fleet.primary
+        with writers(p) as applications:
+            await eventually(lambda: commits_wait(p), within=10)
+            await p.execute("SET GLOBAL log_output = 'TABLE'", "SET GLOBAL general_log = ON")
+            result = await run_on_primary(world, block_step(known(world, p)))
+            assert result.done, result.error
+        switches = await p.query(
+            "SELECT CONVERT(argument USING utf8mb4) AS statement FROM mysql.general_log"
+            " WHERE argument LIKE 'SET GLOBAL rpl_semi_sync%'"
+        )
+        assert switches
+        assert all(switch["statement"].endswith("_enabled = ON") for switch in switches), switches
+        assert not acknowledged(applications)
+
+
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_server_that_has_the_alias_of_a_former_primary_is_not_locked_out(flavor: Flavor) -> None:
     async with semi_synchronous("p", flavor) as world:

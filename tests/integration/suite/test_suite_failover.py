@@ -150,7 +150,7 @@ async def test_primary_that_only_we_cannot_reach_is_left_alone(lab: Lab, tmp_pat
         rules = answer.explanations[0].rules
         dead = next(rule for rule in rules if rule.kind == analysis_pb2.FINDING_KIND_DEAD_PRIMARY)
         assert not dead.holds
-        assert any("replicate" in condition.seen for condition in dead.conditions if not condition.holds)
+        assert any("replicate" in condition.seen for condition in dead.conditions if not condition.holds), dead
         deciding = [rule.kind for rule in rules if rule.decides]
         assert deciding == [analysis_pb2.FINDING_KIND_UNREACHABLE_PRIMARY]
         assert await writable(tuple(fleet)) == [fleet.primary]

@@ -451,6 +451,13 @@ class Server:
             self.commit_count -= 1
             world.changed()
 
+    def interrupt_wait(self) -> None:
+        """Switch the wait off and on again. Threads that are slow to wake up miss that."""
+        self.variables.source_enabled = self.semi_sync_on = True
+        if not self.wake_up_s:
+            self.waiting_commits.clear()
+        self.check_replica_count()
+
     async def _await_replicas(self, count: int, session: Session | None) -> None:
         variables, world = self.variables, self.world
         self.check_replica_count()
@@ -464,7 +471,8 @@ class Server:
 
         def has_ended() -> bool:
             is_killed = session is not None and session.is_killed and self.release.kill_ends_wait
-            return self._is_acknowledged(count) or not (variables.source_enabled and self.semi_sync_on) or is_killed
+            is_released = count not in self.waiting_commits or not (variables.source_enabled and self.semi_sync_on)
+            return self._is_acknowledged(count) or is_released or is_killed
 
         start_s, deadline_s = world.now_s, world.now_s + variables.timeout_s
         self.waiting_commits.add(count)

@@ -65,6 +65,8 @@ async def apply(session: Session, operation: op.Operation) -> None:
             session.lock = None
         case op.KeepReadLock():
             await server.keep_read_lock(session)
+        case op.InterruptWait():
+            server.interrupt_wait()
         case op.SetSemiSync():
             was_enabled, did_wait = variables.source_enabled, variables.waits_without_replicas
             for name, value in operation.variables(server.release.dialect).items():

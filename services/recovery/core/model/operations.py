@@ -272,6 +272,20 @@ def _format_value(value: object) -> str:
     return "ON" if value is True else "OFF" if value is False else str(value)
 
 
+class InterruptWait(SetSemiSync, frozen=True, tag="InterruptWait"):
+    """MySQL: acknowledges the waiting commits to their clients, while later ones still wait.
+
+    It is one statement, so a connection that is lost cannot leave the wait off. A commit whose thread wakes up only
+    after the statement continues to wait, so it may have to be repeated.
+    """
+
+    source: bool | None = True
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        (name,) = self.variables(dialect)
+        return (f"SET GLOBAL {name} = OFF, GLOBAL {name} = ON",)
+
+
 class Degrade(SetSemiSync, frozen=True, tag="Degrade"):
     """Switches semi-sync off on a primary with strict durability, so that its commits no longer wait.
 

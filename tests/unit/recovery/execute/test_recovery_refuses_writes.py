@@ -11,14 +11,10 @@ import pytest
 
 from services.recovery.core.model.operations import DEFAULT_DIALECT, Operation, SetReadOnly, SetSemiSync
 from services.recovery.core.model.step import StepKind, StepState, make_step
-from services.recovery.core.model.steps.fence import FenceCommand
 from services.recovery.core.model.steps.promote import PromoteCommand, promote_step
-from services.recovery.execute.fence import release_commits
-from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlExecutor
+from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
-from services.recovery.execute.work import Work
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.mysql.errors import ServerTimeout
 from tests.support.mysql_stand_in import Answer, mysql_stand_in
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.topologies import RECOVERY, primary, replica
@@ -89,22 +85,3 @@ async def test_server_that_hangs_is_unpromoted_only_before_writes_are_enabled(
         executor.stop()
         test_ended.set()
     assert result.state is (StepState.FAILED if unpromoted else StepState.UNKNOWN), result.error
-
-
-def test_fence_restores_the_wait_if_its_release_is_not_answered() -> None:
-    test_ended, healthy = threading.Event(), _server("7")
-
-    def answer(statement: str) -> Answer:
-        if statement in SetSemiSync(source=False).sql(DEFAULT_DIALECT):
-            test_ended.wait(30)
-        return healthy(statement)
-
-    settings = ExecutorSettings(ConnectionSettings("user", ""), StepLimits(semi_sync=timedelta(milliseconds=200)))
-    adapter = MysqlAdapter(settings)
-    with mysql_stand_in(answer) as server, adapter.session(server.key, 7) as session:
-        fenced = primary(key=server.key)
-        command = FenceCommand(make_step(fenced, StepKind.FENCE), RECOVERY, fenced)
-        with pytest.raises(ServerTimeout):
-            release_commits(Work(command, session, FakeLease(7).guard(), settings, adapter), lambda: False)
-        test_ended.set()
-    assert SetSemiSync(source=True).sql(DEFAULT_DIALECT)[0] in server.statements

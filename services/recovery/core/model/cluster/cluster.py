@@ -512,9 +512,9 @@ class Cluster:
 
     @cached_property
     def waits_in_doubt(self) -> Mapping[InstanceKey, datetime]:
-        """The servers on which a fencing attempt may have disabled semi-sync, each with the time of that attempt.
+        """The servers on which an interrupted step may have disabled semi-sync, each with the time of that step.
 
-        Attempts from before primacy last stored the cluster's semi-sync state are left out.
+        Steps from before primacy last stored the cluster's semi-sync state are left out.
         """
         return self._get_effect_times(EffectKind.WAIT_IN_DOUBT)
 

@@ -10,7 +10,6 @@ A fence makes a server read-only and disconnects its clients. The order of its s
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -29,7 +28,6 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
 from services.recovery.core.model.steps.read_only import refuse_writes
-from services.shared.group.record import EffectKind
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 
@@ -90,12 +88,6 @@ class FenceCommand(Command):
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         return FenceResult(self.step.number, StepState.DONE, reading=server)
-
-    @classmethod
-    def list_effects(cls, step: Step) -> Iterator[EffectKind]:
-        yield from super().list_effects(step)
-        if may_have_ended_wait(step):
-            yield EffectKind.WAIT_IN_DOUBT
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,17 +177,6 @@ def _stalled_lock_out_operations(instance: Instance) -> Operations:
         # Not `RefuseAllWrites`, which needs a temporary file.
         return RefuseWriteTransactions(), KillSessions(), refuse_writes(instance)
     return SetOfflineMode(True), RefuseWriteTransactions(), KillSessions()
-
-
-def may_have_ended_wait(step: Step) -> bool:
-    """Return whether a step is a fence that switches semi-sync off, and lost its connection after a change.
-
-    A fence with `RefuseWriteTransactions` does not count: it refuses new writes and ends all sessions before it changes
-    semi-sync, so no client can commit without the wait.
-    """
-    if (step.kind, step.state) != (StepKind.FENCE, StepState.UNKNOWN) or step.end_time is None:
-        return False
-    return bool(step.get_operations(SetSemiSync)) and not step.get_operations(RefuseWriteTransactions)
 
 
 class LockOutCommand(Command):

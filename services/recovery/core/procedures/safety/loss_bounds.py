@@ -25,8 +25,7 @@ from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTra
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.agents import LogOffer, find_search_start
 from services.recovery.core.model.servers.positions import ReplicaTransactions
-from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.model.steps.fence import may_have_ended_wait
+from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.rescue import RescueResult
 from services.recovery.core.procedures.safety.degradation import why_not_in_sync
 from services.recovery.core.procedures.safety.durability import has_replicated_commits
@@ -171,9 +170,8 @@ def bound_by_fence_or_semi_sync(
     wait_start = _get_timeout_start(primary)
     if not primary_gtids.is_known or seen_time is None or timeout is None or wait_start is None:
         return no_bound, "the executed GTID set of the failed primary was never read"
-    fence_times = (step.end_time for step in situation.steps_on(primary, StepKind.FENCE) if may_have_ended_wait(step))
-    if any(time and time >= seen_time for time in (situation.cluster.waits_in_doubt.get(primary.key), *fence_times)):
-        return no_bound, "semi-sync may be off, because the primary stopped responding while primacy was fencing it"
+    if (doubt_time := situation.cluster.waits_in_doubt.get(primary.key)) and doubt_time >= seen_time:
+        return no_bound, "semi-sync may be off, because the primary stopped responding while primacy was changing it"
 
     possible_keys, read_replicas = _find_acknowledgers(situation, holdings)
     known_count = len(possible_keys) + outside_acknowledger_count(primary, situation.servers)

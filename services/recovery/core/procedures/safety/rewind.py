@@ -88,9 +88,9 @@ def build_tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
         or not primary.is_comparable
     ):
         return "the cluster has no confirmed primary"
-    fence_time = cluster.waits_in_doubt.get(member.key)
-    if fence_time is not None and (acknowledged.found_time is None or fence_time >= acknowledged.found_time):
-        return "a fence may have ended its wait for replicas"
+    doubt_time = cluster.waits_in_doubt.get(member.key)
+    if doubt_time is not None and (acknowledged.found_time is None or doubt_time >= acknowledged.found_time):
+        return "an interrupted step may have ended its wait for replicas"
     server_at_bound = replace(server, executed_gtid_set=acknowledged.gtid_set, mariadb_gtid_state=None)
     if not isinstance(compare(server_at_bound, primary.reading), Same):
         return f"{primary.key} is not known to have all that it may have acknowledged"

@@ -32,6 +32,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepK
 from services.recovery.core.model.steps.catalogue import get_command_class
 from services.recovery.core.model.steps.command import Command, StepResult
 from services.recovery.core.model.steps.fence import fence_step
+from services.recovery.core.model.steps.suspend import suspend_step
 from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.core.procedures.rebuild import plan_rebuild
 from services.recovery.core.procedures.safety.durability import (
@@ -544,15 +545,20 @@ def test_only_servers_that_would_release_commits_are_awaited(clients: int, expec
 
 
 @pytest.mark.parametrize(
-    ("state", "minutes_ago", "is_proven"),
-    [(StepState.UNKNOWN, 0, False), (StepState.UNKNOWN, 1, True), (StepState.FAILED, 0, True)],
+    ("step_of", "state", "minutes_ago", "is_proven"),
+    [
+        (suspend_step, StepState.UNKNOWN, 0, False),
+        (suspend_step, StepState.UNKNOWN, 1, True),
+        (suspend_step, StepState.FAILED, 0, True),
+        (fence_step, StepState.UNKNOWN, 0, True),
+    ],
 )
-def test_interrupted_fence_voids_the_proof_until_the_next_reading(
-    state: StepState, minutes_ago: int, is_proven: bool
+def test_interrupted_suspension_voids_the_proof_until_the_next_reading(
+    step_of, state: StepState, minutes_ago: int, is_proven: bool
 ) -> None:
     server = primary(semi_sync=WAITS)
-    fence = replace(fence_step(server), state=state, start_time=NOW - minutes_ago * MINUTE, elapsed=timedelta())
-    in_doubt = fence.start_time if EffectKind.WAIT_IN_DOUBT in get_command_class(fence).list_effects(fence) else None
+    step = replace(step_of(server), state=state, start_time=NOW - minutes_ago * MINUTE, elapsed=timedelta())
+    in_doubt = step.start_time if EffectKind.WAIT_IN_DOUBT in get_command_class(step).list_effects(step) else None
     assert bool(planned(server, live("a"), cluster=in_force("a", in_doubt=in_doubt)).successor) is is_proven
 
 
