@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from docs.reference.pages import GENERATED_MARK
 from services.ctl.app import load_commands
-from services.ctl.session import json_shape
+from services.ctl.command import json_shape
 
 _SCALARS: Final = {str: "string", int: "number", float: "number", bool: "boolean", type(None): "null", Any: "any"}
 _INTRODUCTION: Final = """\

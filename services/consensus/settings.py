@@ -30,7 +30,6 @@ from services.shared.runtime.config.settings import (
     OptionalHostPort,
     ServiceSettings,
     Size,
-    bound,
     derived,
     listener,
     local_endpoint,
@@ -112,7 +111,7 @@ class ConsensusSettings(ServiceSettings):
     metrics_listen: Internal[OptionalHostPort] = metrics_listener(Service.CONSENSUS)
     listen: Internal[HostPort] = listener(Service.CONSENSUS)
     """Address of the API."""
-    raft_listen: Internal[HostPort] = derived(lambda values: bound(values["address"], values["bind"]).raft_endpoint)
+    raft_listen: Internal[HostPort] = derived(lambda values: values["address"].bound(values["bind"]).raft_endpoint)
     """Address for the other members."""
     raft_endpoint: Internal[str] = derived(lambda values: values["address"].raft_endpoint)
     """Address of this member for the other members, unless `members` has it."""

@@ -3,6 +3,8 @@
 To add a command, write a function in `commands/`, and list it here below its noun. Its docstring is its `--help`, and
 the first sentence stands in the list of its group. The top level is for daily work, and must fit on one screen. Common
 options are in `arguments.py` and `session.py`, the output is in `views/`. Then run `make docs`, which writes `INDEX`.
+
+Imports take most of the time of a command that reads. So commands and views import lazily what not every run needs.
 """
 
 from __future__ import annotations
@@ -68,7 +70,7 @@ _CLUSTER: Final = _Noun(
         "partner": "cluster:partner",
         "split": "cluster:split",
         "enable-gtid": "change:enable_gtid",
-        "analyze": "findings:analyze",
+        "analyze": "analyze:analyze",
         "forget": "cluster:forget_cluster",
     },
 )
@@ -91,8 +93,8 @@ _NODE: Final = _Noun(
         "raise-version": "consensus:raise_version",
         "backup": "backup:backup",
         "restore-keys": "certs:restore_keys",
-        "inspect": "consensus:inspect",
-        "force-new-group": "consensus:force_new_group",
+        "inspect": "store:inspect",
+        "force-new-group": "store:force_new_group",
     },
 )
 _ACCESS: Final = _Noun(

@@ -12,15 +12,15 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from google.protobuf import duration_pb2
+lazy from google.protobuf import duration_pb2
 
 from services.ctl.failure import CtlError, Exit
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.nodes import NodeAddress
 from services.shared.runtime.config.values import parse_duration, parse_time, read_secret
-from services.shared.runtime.rpc.requests import SERVER_FIELDS
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.key import InstanceKey
+lazy from services.shared.runtime.rpc.requests import SERVER_FIELDS
 
 RequestIdOption = Annotated[
     str, typer.Option(metavar="UUID", help="Id of the request. Repeat the id to retry without doing anything twice.")
@@ -71,14 +71,6 @@ def parse_instance(text: str) -> InstanceKey:
 def parse_endpoint(text: str) -> str:
     """Parse `host:port` for a request, or raise `CtlError`."""
     return str(parse_instance(text))
-
-
-def names_instance(text: str) -> bool:
-    """Return whether a text may be an instance, `host:port`; a name without a port is a cluster."""
-    try:
-        return ":" in text and bool(InstanceKey.parse(text))
-    except ValueError:
-        return False
 
 
 def parse_seconds(text: str) -> float:

@@ -13,9 +13,9 @@ import typer
 
 from services.ctl.failure import CtlError, Exit
 from services.shared.runtime.clock import wall_now
-from services.shared.runtime.private_files import create_private, replace_file
-from services.shared.runtime.security.certificates import Signer, key_pem, new_key
-from services.shared.runtime.security.roles import Grant
+lazy from services.shared.runtime.private_files import create_private, replace_file
+lazy from services.shared.runtime.security.certificates import Signer, key_pem, new_key
+lazy from services.shared.runtime.security.roles import Grant
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,20 +17,20 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, cast
+from typing import Any, Final, Self, cast
 
 import grpc
-from primacy.analysis.v1 import analysis_pb2_grpc
-from primacy.consensus.v1 import (
+from primacy.consensus.v1 import consensus_pb2
+lazy from primacy.analysis.v1 import analysis_pb2_grpc
+lazy from primacy.consensus.v1 import (
     access_pb2_grpc,
     audit_pb2_grpc,
-    consensus_pb2,
     consensus_pb2_grpc,
     primary_pb2_grpc,
     registry_pb2_grpc,
 )
-from primacy.discovery.v1 import discovery_pb2_grpc
-from primacy.recovery.v1 import (
+lazy from primacy.discovery.v1 import discovery_pb2_grpc
+lazy from primacy.recovery.v1 import (
     cluster_pb2_grpc,
     event_pb2_grpc,
     export_pb2_grpc,
@@ -44,19 +44,17 @@ from primacy.recovery.v1 import (
     topology_pb2_grpc,
 )
 
-from services.ctl.call_failure import delay_text, describe
 from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import union
 from services.ctl.output import ListRequest, Page, all_pages
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.config.values import ALL_SERVICES, config_path
-from services.shared.runtime.rpc.forwarding import NEVER
 from services.shared.runtime.rpc.grpc_client import open_channel
-from services.shared.runtime.rpc.status import RemoteError, parse_error
-
-if TYPE_CHECKING:
-    from services.ctl.settings import CtlSettings
+lazy from services.ctl.call_failure import delay_text, describe
+lazy from services.ctl.client_settings import ClientSettings, read_client_settings
+lazy from services.shared.runtime.rpc.forwarding import NEVER
+lazy from services.shared.runtime.rpc.status import RemoteError, parse_error
 
 SETTINGS_PREFIX: Final = "PRIMACY_CTL_"
 """Prefix of the variables of the command line."""
@@ -108,22 +106,23 @@ class Api[StubT]:
         return StreamCall(self.service, lambda channel: method(self.stub(channel))(request))
 
 
-DISCOVERY: Final = Api(Service.DISCOVERY, discovery_pb2_grpc.DiscoveryServiceStub)
-ANALYSIS: Final = Api(Service.ANALYSIS, analysis_pb2_grpc.AnalysisServiceStub)
-RECOVERY: Final = Api(Service.RECOVERY, recovery_pb2_grpc.RecoveryServiceStub)
-HEALTH: Final = Api(Service.RECOVERY, health_pb2_grpc.HealthServiceStub)
-EVENTS: Final = Api(Service.RECOVERY, event_pb2_grpc.EventServiceStub)
-TOPOLOGY: Final = Api(Service.RECOVERY, topology_pb2_grpc.TopologyServiceStub)
-CLUSTERS: Final = Api(Service.RECOVERY, cluster_pb2_grpc.ClusterServiceStub)
-PLANNED_WORK: Final = Api(Service.RECOVERY, planned_work_pb2_grpc.PlannedWorkServiceStub)
-FLEET: Final = Api(Service.RECOVERY, fleet_pb2_grpc.FleetServiceStub)
-EXPORTS: Final = Api(Service.RECOVERY, export_pb2_grpc.ExportServiceStub)
-NOTIFICATIONS: Final = Api(Service.RECOVERY, notification_pb2_grpc.NotificationServiceStub)
-GROUP: Final = Api(Service.CONSENSUS, consensus_pb2_grpc.GroupServiceStub)
-ACCESS: Final = Api(Service.CONSENSUS, access_pb2_grpc.AccessServiceStub)
-AUDIT: Final = Api(Service.CONSENSUS, audit_pb2_grpc.AuditServiceStub)
-PRIMARIES: Final = Api(Service.CONSENSUS, primary_pb2_grpc.PrimaryServiceStub)
-REGISTRY: Final = Api(Service.CONSENSUS, registry_pb2_grpc.RegistryServiceStub)
+# A stub is imported when a command first calls it.
+DISCOVERY: Final = Api(Service.DISCOVERY, lambda channel: discovery_pb2_grpc.DiscoveryServiceStub(channel))
+ANALYSIS: Final = Api(Service.ANALYSIS, lambda channel: analysis_pb2_grpc.AnalysisServiceStub(channel))
+RECOVERY: Final = Api(Service.RECOVERY, lambda channel: recovery_pb2_grpc.RecoveryServiceStub(channel))
+HEALTH: Final = Api(Service.RECOVERY, lambda channel: health_pb2_grpc.HealthServiceStub(channel))
+EVENTS: Final = Api(Service.RECOVERY, lambda channel: event_pb2_grpc.EventServiceStub(channel))
+TOPOLOGY: Final = Api(Service.RECOVERY, lambda channel: topology_pb2_grpc.TopologyServiceStub(channel))
+CLUSTERS: Final = Api(Service.RECOVERY, lambda channel: cluster_pb2_grpc.ClusterServiceStub(channel))
+PLANNED_WORK: Final = Api(Service.RECOVERY, lambda channel: planned_work_pb2_grpc.PlannedWorkServiceStub(channel))
+FLEET: Final = Api(Service.RECOVERY, lambda channel: fleet_pb2_grpc.FleetServiceStub(channel))
+EXPORTS: Final = Api(Service.RECOVERY, lambda channel: export_pb2_grpc.ExportServiceStub(channel))
+NOTIFICATIONS: Final = Api(Service.RECOVERY, lambda channel: notification_pb2_grpc.NotificationServiceStub(channel))
+GROUP: Final = Api(Service.CONSENSUS, lambda channel: consensus_pb2_grpc.GroupServiceStub(channel))
+ACCESS: Final = Api(Service.CONSENSUS, lambda channel: access_pb2_grpc.AccessServiceStub(channel))
+AUDIT: Final = Api(Service.CONSENSUS, lambda channel: audit_pb2_grpc.AuditServiceStub(channel))
+PRIMARIES: Final = Api(Service.CONSENSUS, lambda channel: primary_pb2_grpc.PrimaryServiceStub(channel))
+REGISTRY: Final = Api(Service.CONSENSUS, lambda channel: registry_pb2_grpc.RegistryServiceStub(channel))
 
 
 _TRY_ANOTHER_NODE: Final = frozenset(
@@ -191,18 +190,15 @@ class NoNodeResponds(Exception):
         return CtlError(f"{error} (also no response from {', '.join(others)})", Exit(error.exit_code))
 
 
-def load_ctl_settings() -> CtlSettings | None:
-    """Return the settings of the command line, None = there are none: importing their module takes long."""
+def load_ctl_settings() -> ClientSettings | None:
+    """Return the settings of the command line, None = there are none."""
     has_variables = any(name.startswith((SETTINGS_PREFIX, ALL_SERVICES)) for name in os.environ)
     if not has_variables and config_path(os.environ) is None:
         return None
-    from services.ctl.settings import CtlSettings
-    from services.shared.runtime.config.settings import load_settings
-
-    return load_settings(CtlSettings, os.environ)
+    return read_client_settings(os.environ)
 
 
-def open_ctl_channel(endpoint: str, settings: CtlSettings | None) -> grpc.aio.Channel:
+def open_ctl_channel(endpoint: str, settings: ClientSettings | None) -> grpc.aio.Channel:
     """Open a channel to a service, with the credentials of the settings; None = without TLS and without a token."""
     return open_channel(endpoint, settings, token="" if settings is None else settings.token_for(endpoint))
 
@@ -294,7 +290,7 @@ class NodeResult[T]:
 class Suite:
     """Client for the nodes of a deployment. Use it as an async context manager; it owns its channels."""
 
-    def __init__(self, nodes: Sequence[NodeAddress], timeout_s: float, settings: CtlSettings | None = None) -> None:
+    def __init__(self, nodes: Sequence[NodeAddress], timeout_s: float, settings: ClientSettings | None = None) -> None:
         """Create a client that asks nodes in their order; `timeout_s` limits each call, and the silence of a stream."""
         assert nodes
         self.nodes = tuple(nodes)
@@ -303,6 +299,7 @@ class Suite:
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._current: tuple[NodeAddress, ...] = ()
         self._current_until = float("-inf")
+        self._choosing = asyncio.Lock()
         self._was_connected = False
         self.may_be_outdated = False
         """A read was answered by a node that is not in contact with a leader."""
@@ -336,6 +333,10 @@ class Suite:
 
         A node that is cut off or has lost its store responds like any other, with an old or empty state.
         """
+        async with self._choosing:  # Concurrent calls share one round of requests for the status.
+            return await self._choose_nodes()
+
+    async def _choose_nodes(self) -> tuple[NodeAddress, ...]:
         deadline = monotonic_s() + min(self.timeout_s, _ELECTION_S)
         while monotonic_s() >= self._current_until:
             statuses = await self._statuses(self.nodes)

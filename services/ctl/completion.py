@@ -2,31 +2,33 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import inspect
 import io
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, get_args
+lazy import asyncio
 
 import typer
-from primacy.discovery.v1 import discovery_pb2
+lazy from primacy.discovery.v1 import discovery_pb2
 
-from services.ctl.client import DISCOVERY, Suite, get_cluster_names
+from services.ctl.nodes import DEFAULT_NODES
 from services.ctl.text import printable
+lazy from services.ctl.client import DISCOVERY, Suite, get_cluster_names
+lazy from services.ctl.session import CommandSession
 
 _WAIT_S: Final = 3.0
 _SERVER_PARAMETERS: Final = ("instance", "instances", "server", "to", "successor", "below", "source", "subject")
 """Other parameters with the form HOST:PORT are addresses of nodes or routers."""
 
 
-def add_completion(parameter: inspect.Parameter, open_suite: Callable[[str], Suite]) -> None:
-    """Let the shell complete a parameter that is a cluster or a server. `open_suite` gets the value of --nodes."""
+def add_completion(parameter: inspect.Parameter) -> None:
+    """Let the shell complete a parameter that is a cluster or a server."""
 
     def complete(ctx: typer.Context, incomplete: str) -> list[str]:
         # A message would garble the line that the user is typing.
         with contextlib.suppress(Exception), contextlib.redirect_stderr(io.StringIO()):
-            names = asyncio.run(_collect(open_suite(ctx.params.get("nodes") or ""), read))
+            names = asyncio.run(_collect(CommandSession.of(ctx.params.get("nodes") or DEFAULT_NODES).suite, read))
             return sorted(name for name in (*names, *words) if name.startswith(incomplete) and name == printable(name))
         return []
 

@@ -18,17 +18,10 @@ from services.ctl.settings import CtlSettings
 from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
-from services.shared.runtime.config.configuration import (
-    ConfigError,
-    Given,
-    InvalidSettings,
-    Sources,
-    read_settings,
-    service_of,
-    setting_keys,
-)
+from services.shared.runtime.config.configuration import ModelSources, read_settings, service_of, setting_keys
 from services.shared.runtime.config.nodes import NodeAddress
-from services.shared.runtime.config.settings import ServiceSettings, bound
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.config.sources import ConfigError, Given, InvalidSettings
 
 KINDS: Final[tuple[type[ServiceSettings], ...]] = (
     DiscoverySettings,
@@ -49,7 +42,7 @@ _WRITTEN_FILES: Final = ("acknowledged_file",)
 def configured_mode(environ: Mapping[str, str]) -> str:
     """Return `recovery.policy` as the file or a variable sets it; "" if neither does, or the file cannot be parsed."""
     try:
-        given = Sources(RecoverySettings, environ).given.get("policy")
+        given = ModelSources(RecoverySettings, environ).given.get("policy")
     except InvalidSettings:  # The services report that when they start.
         return ""
     return "" if given is None else str(given.value)
@@ -68,7 +61,7 @@ def mistakes(environ: Mapping[str, str]) -> list[ConfigError]:
 
 
 def _mistakes_of(kind: type[ServiceSettings], environ: Mapping[str, str]) -> Iterator[ConfigError]:
-    sources = Sources(kind, environ)
+    sources = ModelSources(kind, environ)
     given = sources.given
     yield from sources.find_unusable_files()
     for name, file in given.items():
@@ -80,7 +73,7 @@ def _mistakes_of(kind: type[ServiceSettings], environ: Mapping[str, str]) -> Ite
         known = {f"cannot read {file.value}" for file in given.values()}
         yield from (mistake for mistake in invalid.mistakes if mistake.problem not in known)
         return
-    if kind is not CtlSettings and (problem := settings.listener_problem(str(bound(settings.address, settings.bind)))):
+    if kind is not CtlSettings and (problem := settings.listener_problem(str(settings.address.bound(settings.bind)))):
         cause = given.get("tls_cert_file") or given.get("bind") or given["address"]
         yield ConfigError(cause.place, cause.key, problem)
 
@@ -102,7 +95,7 @@ def values(environ: Mapping[str, str]) -> list[Value]:
     """
     by_key: dict[str, dict[str, Given | None]] = {key: {} for key in SETTINGS}
     for kind in KINDS:
-        given = Sources(kind, environ).given
+        given = ModelSources(kind, environ).given
         for name, key in setting_keys(kind).items():
             by_key[key][service_of(kind)] = given.get(name)
     listed = []

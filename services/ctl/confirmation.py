@@ -12,9 +12,9 @@ from services.ctl.client import GET_STATUS, Call
 from services.ctl.failure import CtlError, Exit
 from services.ctl.prompt import can_ask, confirm
 from services.ctl.session import CommandSession
-from services.ctl.views.impact import impact_lines
-from services.shared.group_version import GroupVersion
-from services.shared.narration.impact import gives_up_data
+lazy from services.ctl.views.impact import impact_lines
+lazy from services.shared.group_version import GroupVersion
+lazy from services.shared.narration.impact import gives_up_data
 
 _DRY_RUN_SINCE_0_4: Final = (
     policy_pb2.AcknowledgeRequest,

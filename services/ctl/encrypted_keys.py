@@ -6,17 +6,17 @@ standard format, but `cryptography` derives its key with 2,048 rounds of PBKDF2,
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Annotated, Final
+lazy import secrets
 
 import typer
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+lazy from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
 from services.ctl.failure import CtlError, Exit
 from services.shared.runtime.config.values import read_secret

@@ -31,8 +31,8 @@ from services.shared.mysql.account_hosts import as_account_hosts
 from services.shared.mysql.account_sql import account_statements, as_script
 from services.shared.mysql.privileges import INSTALLED_READER_TASKS, INSTALLED_TASKS, Task
 from services.shared.runtime.clock import wall_now
-from services.shared.runtime.config.configuration import DATA_DIR, DROP_IN_DIRECTORY, ConfigFile, merge_tables
 from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, NodeAddress
+from services.shared.runtime.config.sources import DATA_DIR, DROP_IN_DIRECTORY, ConfigFile, merge_tables
 from services.shared.runtime.config.values import (
     CONFIG_VARIABLE,
     JOINED_FILE,

@@ -12,10 +12,10 @@ import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, Protocol, Self
 
-from google.protobuf import json_format
 from google.protobuf.message import Message
 
 from services.shared.wording import escape_controls
+lazy from services.ctl.message_json import as_json
 
 
 class OutputFormat(enum.StrEnum):
@@ -23,18 +23,6 @@ class OutputFormat(enum.StrEnum):
 
     TEXT = "text"
     JSON = "json"
-
-
-def as_json(message: Message) -> dict[str, Any]:
-    """Return a message as JSON values.
-
-    Names are those of the proto. Fields with default values are included, absent optional ones are not. 64-bit integers
-    are strings, and enum values are names (protobuf's JSON mapping).
-    """
-    values: dict[str, Any] = json_format.MessageToDict(
-        message, preserving_proto_field_name=True, always_print_fields_with_no_presence=True
-    )
-    return values
 
 
 def json_line(value: Message | Mapping[str, Any]) -> str:

@@ -11,7 +11,7 @@ import typer
 
 from services.ctl.failure import Exit
 from services.shared.runtime.interpreter import PYTHON
-from services.shared.runtime.security.identification import group_names
+lazy from services.shared.runtime.security.identification import group_names
 
 
 def run_program(

@@ -7,8 +7,8 @@ from pathlib import Path
 from pydantic import Field, SecretStr, field_validator
 from pydantic_settings import SettingsConfigDict
 
+from services.ctl.client_settings import parse_token
 from services.shared.runtime.config.settings import ServiceSettings
-from services.shared.runtime.config.values import is_loopback, read_secret
 
 
 class CtlSettings(ServiceSettings):
@@ -24,22 +24,6 @@ class CtlSettings(ServiceSettings):
     @field_validator("token", "token_file")
     @classmethod
     def _check_token(cls, value: SecretStr | Path | None) -> SecretStr | Path | None:
-        try:
-            token = _read_token(value)
-        except OSError as error:
-            raise ValueError(f"{value} cannot be read: {error.strerror}") from None
-        if not token.isascii() or not token.isprintable():
-            raise ValueError("has more than a token, such as a second line")
+        if value is not None:
+            parse_token(value.get_secret_value() if isinstance(value, SecretStr) else value)
         return value
-
-    def token_for(self, endpoint: str) -> str:
-        """Return the token for an endpoint; empty if others could read it on the network."""
-        if not self.tls_enabled and not is_loopback(endpoint):
-            return ""
-        return _read_token(self.token) or _read_token(self.token_file)
-
-
-def _read_token(source: SecretStr | Path | None) -> str:
-    if isinstance(source, SecretStr):  # A variable that was filled from a file has its mark and its line break.
-        return source.get_secret_value().removeprefix("\ufeff").strip()
-    return "" if source is None else read_secret(source).strip()

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import enum
 import re
-import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import zip_longest
 from typing import Any, Final
+lazy import unicodedata
 
-from google.protobuf.duration_pb2 import Duration
-from google.protobuf.timestamp_pb2 import Timestamp
 from msgspec import Struct
+lazy from google.protobuf.duration_pb2 import Duration
+lazy from google.protobuf.timestamp_pb2 import Timestamp
 
 from services.shared.wording import and_more
 

@@ -46,10 +46,11 @@ from services.recovery.ports import Executor
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.connect import ConnectionSettings, KeyPins
 from services.shared.mysql.tcp import ADDRESSES
-from services.shared.runtime.config.configuration import drop_in_files, read_settings
+from services.shared.runtime.config.configuration import read_settings
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.reloading import Reloading
 from services.shared.runtime.config.settings import store_directory
+from services.shared.runtime.config.sources import drop_in_files
 from services.shared.runtime.config.values import EXIT_CONFIG, OBSERVATIONS_FILE, config_path, read_secret
 from services.shared.runtime.rpc.audit_trail import to_consensus
 from services.shared.runtime.rpc.grpc_client import open_blocking_channel, open_channel

@@ -61,7 +61,7 @@ from services.shared.runtime.rpc.requests import confirmed_of
 from services.shared.runtime.rpc.status import transport_message
 from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.system import new_uuid
-from services.shared.topology.instance import is_endpoint
+from services.shared.topology.key import is_endpoint
 
 
 async def read_registry(app: ConsensusApp, *, linearizable: bool, min_index: int) -> Registry:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import secrets
 import sys
 import uuid
 from collections.abc import Sequence
 from typing import Annotated, Any, Final, TypedDict
+lazy import secrets
 
 import typer
 from primacy.consensus.v1 import access_pb2
@@ -15,13 +15,14 @@ from primacy.consensus.v1.registry_pb2 import READ_CONSISTENCY_LINEARIZABLE, REA
 from services.ctl.arguments import parse_span
 from services.ctl.certificates import RoleOption, check_name, parse_grant
 from services.ctl.client import ACCESS
+from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
-from services.ctl.session import CommandSession, command, requester
+from services.ctl.session import CommandSession, requester
 from services.ctl.text import good, line, time_text
-from services.ctl.views.access import SHOWN_DIGITS, cancellation_lines, invitation_lines, role_lines, token_lines
-from services.shared.runtime.security.roles import TOKEN_PREFIX
-from services.shared.runtime.security.trust import token_digest
+lazy from services.ctl.views.access import SHOWN_DIGITS, cancellation_lines, invitation_lines, role_lines, token_lines
+lazy from services.shared.runtime.security.roles import TOKEN_PREFIX
+lazy from services.shared.runtime.security.trust import token_digest
 
 token = typer.Typer(help="Create, list and revoke bearer tokens.", no_args_is_help=True)
 role = typer.Typer(help="Give roles to certificates, Unix users and people behind a proxy.", no_args_is_help=True)

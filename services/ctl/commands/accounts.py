@@ -10,9 +10,10 @@ import typer
 
 from services.ctl.arguments import password_of
 from services.ctl.client import GET_STATUS, members
+from services.ctl.command import Output, command
 from services.ctl.failure import CtlError, Exit, file_errors
 from services.ctl.node_files import NodeFiles, accounts_script
-from services.ctl.session import CommandSession, Output, command
+from services.ctl.session import CommandSession
 from services.ctl.text import line
 from services.shared.mysql.account_hosts import as_account_hosts
 from services.shared.mysql.account_sql import as_script, set_password_statements

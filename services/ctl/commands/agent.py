@@ -12,13 +12,13 @@ from primacy.consensus.v1.registry_pb2 import DeleteKnownAgentRequest
 from services.agent.settings import DATA_DIR, ServerSettings, settings_file
 from services.ctl.agent_files import UNIT, JoinedAgent, Permissions, configured_servers, set_up_agent
 from services.ctl.arguments import NodeArgument, parse_node
+from services.ctl.command import Output, command
 from services.ctl.commands.database_host import AllowCopyOption, AllowOptionFileOption
 from services.ctl.commands.registry.requests import InstanceArgument, item_command
 from services.ctl.commands.setup import TokenOption
 from services.ctl.enrollment import parse_token
 from services.ctl.failure import CtlError, Exit, file_errors
 from services.ctl.local_servers import find_servers, mariadb_ports
-from services.ctl.session import Output, command
 
 app = typer.Typer(help="Set up the optional agent of a database host, or forget one.", no_args_is_help=True)
 

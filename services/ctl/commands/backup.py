@@ -17,14 +17,14 @@ from typing import Annotated, Final, TypedDict
 import typer
 
 from services.ctl.backup_secrets import NOTICE_FILE, is_certificate, notice_text, without_secrets
-from services.ctl.commands.consensus import run_rescue
+from services.ctl.command import Output, command
+from services.ctl.commands.store import run_rescue
 from services.ctl.encrypted_keys import SUFFIX, PassphraseOption, encryptor, has_private_key, read_passphrase
 from services.ctl.failure import CtlError, Exit
-from services.ctl.session import Output, command
 from services.ctl.settings import CtlSettings
 from services.ctl.text import good, line
-from services.shared.runtime.config.configuration import drop_in_files
 from services.shared.runtime.config.settings import load_settings
+from services.shared.runtime.config.sources import drop_in_files
 from services.shared.runtime.config.values import OBSERVATIONS_FILE, config_path
 from services.shared.runtime.private_files import sync_path
 

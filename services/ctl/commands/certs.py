@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Annotated, Any, Final, TypedDict
 
 import typer
-from cryptography import x509
 from primacy.consensus.v1 import access_pb2
 from primacy.consensus.v1.registry_pb2 import READ_CONSISTENCY_LINEARIZABLE, READ_CONSISTENCY_UNSPECIFIED
+lazy from cryptography import x509
 
 from services.ctl.certificates import (
     HERE,
@@ -23,15 +23,16 @@ from services.ctl.certificates import (
     unusable,
 )
 from services.ctl.client import ACCESS
+from services.ctl.command import Output, command
 from services.ctl.commands.access import ReasonOption, origin
 from services.ctl.encrypted_keys import PassphraseOption, read_passphrase
 from services.ctl.failure import CtlError, Exit, file_errors
-from services.ctl.session import CommandSession, Output, command
+from services.ctl.session import CommandSession
 from services.ctl.text import good, line, strong
-from services.ctl.views.access import SHOWN_DIGITS, certificate_lines
 from services.shared.runtime.config.values import ALL_SERVICES
-from services.shared.runtime.security.certificates import AGENT, key_id, names_in
 from services.shared.runtime.security.roles import Grant, Role
+lazy from services.ctl.views.access import SHOWN_DIGITS, certificate_lines
+lazy from services.shared.runtime.security.certificates import AGENT, key_id, names_in
 
 app = typer.Typer(help="List and revoke the certificates of the group.", no_args_is_help=True)
 authority = typer.Typer(help="Sign certificates with an authority that is on no node.", no_args_is_help=True)

@@ -35,15 +35,16 @@ from services.ctl.arguments import (
     parse_span,
 )
 from services.ctl.client import DISCOVERY, RECOVERY, TOPOLOGY, Call, expected_epoch
+from services.ctl.command import OptionGroup, command
 from services.ctl.commands.export import export
-from services.ctl.commands.findings import list_findings
-from services.ctl.commands.recoveries import Progress, follow
-from services.ctl.confirmation import confirm_plan
 from services.ctl.failure import CtlError, Exit
-from services.ctl.session import CommandSession, OptionGroup, command, continues, requester
+from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import line
-from services.ctl.views.plan import change_lines, change_plan_lines, errant_lines, run_plan_line
 from services.shared.wording import quoted
+lazy from services.ctl.commands.findings import list_findings
+lazy from services.ctl.commands.recoveries import Progress, follow
+lazy from services.ctl.confirmation import confirm_plan
+lazy from services.ctl.views.plan import change_lines, change_plan_lines, errant_lines, run_plan_line
 
 
 class Switch(enum.StrEnum):

@@ -23,13 +23,14 @@ from services.ctl.arguments import (
     parse_request_id,
 )
 from services.ctl.client import CLUSTERS, RECOVERY, expected_epoch
-from services.ctl.commands.recoveries import Progress, follow, outcome
-from services.ctl.confirmation import confirm_plan, dry_run
+from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
 from services.ctl.prompt import can_ask, confirm
-from services.ctl.session import CommandSession, command, continues, requester
+from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import indent, line, strong
-from services.ctl.views.cluster import declaration_lines, standbys_lines
+lazy from services.ctl.commands.recoveries import Progress, follow, outcome
+lazy from services.ctl.confirmation import confirm_plan, dry_run
+lazy from services.ctl.views.cluster import declaration_lines, standbys_lines
 
 _RECOVERY_OPEN: Final = "RECOVERY_OPEN"
 _AGAIN_S: Final = 1.0

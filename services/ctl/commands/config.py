@@ -10,14 +10,14 @@ from typing import Annotated, TypedDict
 
 import typer
 
+from services.ctl.command import Output, command
 from services.ctl.configuration import Value, mistakes, values
 from services.ctl.failure import CtlError, Exit
-from services.ctl.orchestrator_file import translate
-from services.ctl.session import Output, command
 from services.ctl.text import Line, columns, good, indent, line, strong
-from services.shared.runtime.config.configuration import ConfigError
+from services.shared.runtime.config.sources import ConfigError
 from services.shared.runtime.config.values import CONFIG_FILE, CONFIG_VARIABLE, config_path, config_path_to_write
 from services.shared.runtime.private_files import GROUP_READABLE, replace_file
+lazy from services.ctl.orchestrator_file import translate
 
 app = typer.Typer(
     help="Check and show the settings of this node, or import those of orchestrator.", no_args_is_help=True

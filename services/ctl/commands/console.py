@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import socket
-import tempfile
 import time
-import webbrowser
-from html import escape
 from pathlib import Path
 from typing import Annotated, Final, TypedDict
-from urllib.parse import quote
+lazy import tempfile
+lazy import webbrowser
+lazy from html import escape
+lazy from urllib.parse import quote
 
 import typer
 
+from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
-from services.ctl.session import CommandSession, command
+from services.ctl.session import CommandSession
 from services.ctl.text import line, strong
 from services.shared.runtime.config.nodes import NodeAddress, Service
 

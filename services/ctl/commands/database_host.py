@@ -20,6 +20,7 @@ from services.ctl import agent_files
 from services.ctl.agent_files import Permissions
 from services.ctl.arguments import password_of
 from services.ctl.client import DISCOVERY, Suite
+from services.ctl.command import OptionGroup
 from services.ctl.failure import CtlError, Exit
 from services.ctl.local_servers import (
     AdminSession,
@@ -32,7 +33,6 @@ from services.ctl.local_servers import (
 from services.ctl.node_files import MysqlAccount, NodeFiles, NodeIdentity
 from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask, confirm
-from services.ctl.session import OptionGroup
 from services.ctl.systemd import ask_systemd
 from services.shared.mysql.account_hosts import as_account_hosts
 from services.shared.mysql.errors import AccessDenied, MysqlError

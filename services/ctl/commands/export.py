@@ -18,7 +18,7 @@ from services.ctl.client import EXPORTS, CallFailed, NoNodeResponds, Suite, know
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
 from services.ctl.text import Line, good, line, warn, wrapped
-from services.shared.runtime.private_files import complete_directory, create_private
+lazy from services.shared.runtime.private_files import complete_directory, create_private
 
 
 class Export(TypedDict, total=False):

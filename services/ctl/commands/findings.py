@@ -1,25 +1,24 @@
-"""`primacy explain`, `cluster analyze` for a file, and the findings that other commands show.
-
-`cluster analyze` starts `python -m services.analysis.offline`, which has the rules.
-"""
+"""`primacy explain`, and the findings that other commands show."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Annotated, Any, Final, Required, TypedDict
+from typing import Annotated, Final, TypedDict
 
 import typer
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
-from services.ctl.arguments import names_instance, parse_endpoint
+from services.ctl.arguments import parse_endpoint
 from services.ctl.client import ANALYSIS, HEALTH, Suite, blocked_findings
+from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
-from services.ctl.program import end_as, run_program
-from services.ctl.session import CommandSession, Output, command
-from services.ctl.views.findings import conclusion_lines, explain_lines
+from services.ctl.session import CommandSession
 from services.shared.runtime.clock import wall_now
+from services.shared.topology.key import is_endpoint
+lazy from services.ctl.views.findings import conclusion_lines, explain_lines
 
 _ADVISED_AT_ONCE: Final = 100
 
@@ -71,8 +70,8 @@ async def explain(
     """
     explanations = await _explain(session.suite, subject, only_cluster=cluster)
     problems = [finding for explanation in explanations for finding in (explanation.finding, *explanation.others)]
-    await complete_advice(session.suite, problems)
-    blocked = _about(explanations, await blocked_findings(session.suite))
+    _, all_blocked = await asyncio.gather(complete_advice(session.suite, problems), blocked_findings(session.suite))
+    blocked = _about(explanations, all_blocked)
     value: Explanations = {"explanations": explanations, "blocked": blocked or [], "blocked_known": blocked is not None}
     view = explain_lines if full else conclusion_lines
     session.show(lambda: view(explanations, blocked, wall_now()), value)
@@ -81,7 +80,7 @@ async def explain(
 async def _explain(suite: Suite, subject: str, *, only_cluster: bool) -> list[analysis_pb2.Explanation]:
     """Explain the instance if the subject is one; otherwise, the instances of the cluster."""
     by_cluster = analysis_pb2.ExplainRequest(cluster=subject)
-    if only_cluster or not names_instance(subject):
+    if only_cluster or not is_endpoint(subject):
         return await _ask(suite, by_cluster)
     try:
         return await _ask(suite, analysis_pb2.ExplainRequest(instance=parse_endpoint(subject)))
@@ -106,55 +105,3 @@ def _about(
         return None
     explained = {explanation.instance for explanation in explanations}
     return [entry for entry in blocked if entry.instance in explained]
-
-
-_OFFLINE: Final = "services.analysis.offline"
-_EXITS: Final = {0: Exit.OK, 2: Exit.USAGE}
-
-
-class Analyzed(TypedDict, total=False):
-    """One line for each finding. One for a weakness has `advice` and `remedy`, and no other optional field."""
-
-    instance: Required[str]
-    description: Required[str]
-    cluster_id: Required[str]
-    code: str
-    orchestrator_code: str
-    actionable: bool
-    structure_warnings: list[str]
-    cluster_alias: str
-    instance_type: str
-    recovery: str
-    registered: bool
-    way_out: str
-    emergencies: list[str]
-    downtimed: bool
-    replicas_downtimed: bool
-    counts: dict[str, Any]
-    replicas: list[str]
-    advice: str
-    remedy: str
-
-
-@command()
-def analyze(
-    output: Output[Analyzed],
-    snapshot: Annotated[
-        str,
-        typer.Option(metavar="FILE", help="File written by `primacy topology --output json`; - for standard input."),
-    ],
-    downtimed: Annotated[
-        bool, typer.Option("--downtimed", help="Also show findings of instances in downtime.")
-    ] = False,
-    healthy: Annotated[bool, typer.Option("--healthy", help="Also show instances without a finding.")] = False,
-    advice: Annotated[bool, typer.Option("--advice", help="Also show weaknesses that are not findings.")] = False,
-) -> None:
-    """Analyze a topology in a file, without contacting a node.
-
-    Uses the same rules as the running service. The file may also have `settings` for the rules (such as
-    {"recover_read_only_primary": true}) and `memory` with earlier readings: see AnalysisSettings and AnalysisMemory
-    in analysis.proto. Exit code 0 whatever was found; 2 if the file is invalid.
-    """
-    chosen = {"--downtimed": downtimed, "--healthy": healthy, "--advice": advice}
-    flags = [flag for flag, wanted in chosen.items() if wanted]
-    end_as(run_program(_OFFLINE, ("--output", output.format.value, *flags, "--", snapshot)), _EXITS)

@@ -13,14 +13,15 @@ from primacy.advice.v1.impact_pb2 import Impact
 from primacy.recovery.v1 import fleet_pb2 as pb
 
 from services.ctl.client import FLEET
+from services.ctl.command import command
 from services.ctl.commands.registry.requests import OwnerOption
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask, confirm
-from services.ctl.session import CommandSession, command, continues, requester
+from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import Line, columns, indent, line, strong, wrapped
-from services.ctl.views.impact import consequence_lines
 from services.shared.runtime.config.values import read_text
+lazy from services.ctl.views.impact import consequence_lines
 
 
 @command(timeout="30s")

@@ -6,13 +6,14 @@ import asyncio
 import enum
 import json
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
-from typing import Annotated, Final
+from typing import Annotated, Final, cast
 
 import typer
+from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import audit_pb2
@@ -21,15 +22,16 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.ctl.arguments import SinceOption, UntilOption, parse_endpoint, parse_period
 from services.ctl.client import ANALYSIS, AUDIT, HEALTH, RECOVERY, Suite, get_cluster_names, leader_first
-from services.ctl.commands.events import follow_events
-from services.ctl.commands.recoveries import follow, list_recoveries, may_be_id, outcome, whole_id
+from services.ctl.command import OptionGroup, command
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import PAGE_SIZE, ListRequest, OutputFormat, Page
-from services.ctl.session import CommandSession, OptionGroup, command
-from services.ctl.views.audit import is_dry_run
-from services.ctl.views.history import History, history_lines
-from services.ctl.views.recoveries import recoveries_lines, recovery_lines, summary_lines
-from services.shared.mapping import time_to_proto
+from services.ctl.session import CommandSession
+lazy from services.ctl.commands.events import follow_events
+lazy from services.ctl.commands.recoveries import follow, list_recoveries, may_be_id, outcome, whole_id
+lazy from services.ctl.views.audit import is_dry_run
+lazy from services.ctl.views.history import History, history_lines
+lazy from services.ctl.views.recoveries import recoveries_lines, recovery_lines, summary_lines
+lazy from services.shared.mapping import time_to_proto
 
 _LOOK_AGAIN_S: Final = 1.0
 _SCREEN: Final = 10
@@ -258,36 +260,39 @@ async def history(
         return Exit.OK
 
     is_default = not (recoveries or calls or blocked or findings)
-    entries: History = {}
-    failures: list[CtlError] = []
-
-    async def read[T](source: Awaitable[list[T]]) -> list[T] | None:
-        try:
-            return await source
-        except CtlError as error:
-            if error.exit_code is not Exit.UNAVAILABLE:
-                raise
-            failures.append(error)  # During an outage, the other kinds are still of use.
-            return None
-
-    if (recoveries or is_default) and (ran := await read(list_recoveries(session.suite, request))) is not None:
-        entries["recoveries"] = ran
-    if (calls or is_default) and (
-        called := await read(query.calls(call_filter, with_dry_runs=calls or everything))
-    ) is not None:
-        entries["calls"] = called
-    if blocked and (attempts := await read(query.attempts())) is not None:
-        entries["attempts"] = attempts
-    if findings and (changes := await read(query.finding_changes())) is not None:
-        entries["finding_changes"] = changes
-    if not entries:
-        raise failures[0]
-    needs_names = session.output is OutputFormat.TEXT and not failures  # They would wait for the same nodes again.
-    cluster_names = await get_cluster_names(session.suite) if needs_names else {}
-    session.show(lambda: history_lines(entries, query.limit, cluster_names), entries)
+    reads: dict[str, Awaitable[Sequence[Message]]] = {}
+    if recoveries or is_default:
+        reads["recoveries"] = list_recoveries(session.suite, request)
+    if calls or is_default:
+        reads["calls"] = query.calls(call_filter, with_dry_runs=calls or everything)
+    if blocked:
+        reads["attempts"] = query.attempts()
+    if findings:
+        reads["finding_changes"] = query.finding_changes()
+    (entries, failures), cluster_names = await asyncio.gather(_read_entries(reads), _names_for_text(session))
+    session.show(lambda: history_lines(entries, query.limit, {} if failures else cluster_names), entries)
     for failure in failures:
         sys.stderr.write(f"primacy: the list is not complete: {failure}\n")
     return Exit.UNAVAILABLE if failures else Exit.OK
+
+
+async def _read_entries(reads: Mapping[str, Awaitable[Sequence[Message]]]) -> tuple[History, list[CtlError]]:
+    """Read all kinds of entries at once, by their keys in `History`; also return why some are unavailable."""
+    entries, failures = {}, []
+    for kind, result in zip(reads, await asyncio.gather(*reads.values(), return_exceptions=True), strict=True):
+        if not isinstance(result, BaseException):
+            entries[kind] = result
+        elif isinstance(result, CtlError) and result.exit_code is Exit.UNAVAILABLE:
+            failures.append(result)  # During an outage, the other kinds are still of use.
+        else:
+            raise result
+    if not entries:
+        raise failures[0]
+    return cast(History, entries), failures
+
+
+async def _names_for_text(session: CommandSession[History]) -> dict[str, str]:
+    return await get_cluster_names(session.suite) if session.output is OutputFormat.TEXT else {}
 
 
 async def _show_one(session: CommandSession[History], recovery_id: str, *, watch: bool, full: bool) -> Exit:

@@ -9,9 +9,10 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 
 from services.ctl.arguments import parse_endpoint
 from services.ctl.client import DISCOVERY, known_nodes
+from services.ctl.command import command
 from services.ctl.failure import Exit
-from services.ctl.session import CommandSession, command
-from services.ctl.views.topology import cleared_lines, host_lines, resolved_lines
+from services.ctl.session import CommandSession
+lazy from services.ctl.views.dns import cleared_lines, host_lines, resolved_lines
 
 app = typer.Typer(help="Show or clear the DNS results of the nodes.", no_args_is_help=True)
 

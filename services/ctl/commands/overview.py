@@ -14,15 +14,16 @@ from primacy.topology.v1 import topology_pb2
 
 from services.ctl.arguments import OnlyClusterArgument, SinceOption, UntilOption, parse_period
 from services.ctl.client import DISCOVERY, Api, Suite, get_cluster_names, get_health
+from services.ctl.command import OptionGroup, command
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat, all_pages
-from services.ctl.session import CommandSession, OptionGroup, command
-from services.ctl.views.overview import cluster_table_lines, report_lines, role_of, server_table_lines
-from services.shared.mapping import time_to_proto
+from services.ctl.session import CommandSession
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.values import split_list
-from services.shared.topology.convert import instance_from_proto
-from services.shared.topology.role import Role
+lazy from services.ctl.views.overview import cluster_table_lines, report_lines, role_of, server_table_lines
+lazy from services.shared.mapping import time_to_proto
+lazy from services.shared.topology.convert import instance_from_proto
+lazy from services.shared.topology.role import Role
 
 _REPORTS = Api(Service.RECOVERY, report_pb2_grpc.ReportServiceStub)
 
@@ -87,13 +88,14 @@ async def list_clusters(session: CommandSession[Clusters], wanted: ServerFilter)
     The filters select the clusters that have a matching server: `--role primary --site east` lists those whose primary
     is in the site east.
     """
-    health, discovered = await asyncio.gather(
+    health, discovered, servers = await asyncio.gather(
         get_health(session.suite, "", is_basic=session.output is OutputFormat.TEXT),
         session.suite.all(DISCOVERY, lambda stub: stub.ListClusters, discovery_pb2.ListClustersRequest()),
+        wanted.read(session.suite) if wanted else asyncio.sleep(0, []),
     )
     clusters = sorted(health.clusters, key=lambda cluster: cluster.name)
     if wanted:
-        cluster_ids = {server.cluster_id for server in await wanted.read(session.suite)}
+        cluster_ids = {server.cluster_id for server in servers}
         clusters = [cluster for cluster in clusters if cluster.cluster_id in cluster_ids]
     session.show(lambda: cluster_table_lines(clusters, discovered.clusters), {"clusters": clusters})
 

@@ -12,13 +12,13 @@ from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
 from services.ctl.arguments import parse_endpoint, parse_instance
 from services.ctl.client import RECOVERY, Suite
-from services.ctl.commands.recoveries import RecoveryOrPlan
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
-from services.ctl.program import end_as, run_program
 from services.ctl.session import CommandSession
-from services.ctl.views.plan import DEATHS, plan_lines
-from services.ctl.views.registry import why_held_back
+lazy from services.ctl.commands.recoveries import RecoveryOrPlan
+lazy from services.ctl.program import end_as, run_program
+lazy from services.ctl.views.plan import DEATHS, plan_lines
+lazy from services.ctl.views.registry import why_held_back
 
 _OFFLINE: Final = "services.recovery.offline"
 _EXITS: Final = {0: Exit.OK, 1: Exit.REFUSED, 2: Exit.USAGE, 3: Exit.NOT_FOUND}

@@ -29,12 +29,13 @@ from services.ctl.arguments import (
     password_of,
 )
 from services.ctl.client import PLANNED_WORK
+from services.ctl.command import command
 from services.ctl.commands.cluster import UndoSettingsOption, offer_undoing
 from services.ctl.confirmation import confirm_plan, dry_run
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask
-from services.ctl.session import CommandSession, command, continues, requester
+from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import dim, good, line, strong, wrapped
 from services.ctl.views.impact import consequence_lines
 from services.shared.runtime.clock import monotonic_s

@@ -13,13 +13,15 @@ from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, topology_p
 
 from services.ctl.arguments import OnlyClusterArgument, ReasonOption, parse_request_id
 from services.ctl.client import ANALYSIS, HEALTH, TOPOLOGY, Suite, expected_epoch, get_health
-from services.ctl.commands.findings import complete_advice
-from services.ctl.commands.recoveries import follow
+from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
 from services.ctl.prompt import can_ask, confirm
-from services.ctl.session import CommandSession, command, continues, requester
+from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import enum_word, good, line
-from services.ctl.views.plan import (
+from services.shared.runtime.clock import monotonic_s
+lazy from services.ctl.commands.findings import complete_advice
+lazy from services.ctl.commands.recoveries import follow
+lazy from services.ctl.views.plan import (
     apply_hint,
     fix_lines,
     fleet_preflight_lines,
@@ -27,7 +29,6 @@ from services.ctl.views.plan import (
     restart_lines,
     would_break,
 )
-from services.shared.runtime.clock import monotonic_s
 
 _BREAKS, _NOTE = analysis_pb2.ADVICE_SEVERITY_CRITICAL, analysis_pb2.ADVICE_SEVERITY_NOTE
 _PENDING_S, _POLL_S = 10.0, 0.5

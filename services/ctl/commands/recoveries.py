@@ -20,20 +20,21 @@ from services.ctl.arguments import (
     WaitOption,
     WaitTimeoutOption,
     YesOption,
-    names_instance,
     parse_endpoint,
     parse_seconds,
     parse_uuid,
 )
 from services.ctl.client import CLUSTERS, DISCOVERY, NOTIFICATIONS, RECOVERY, Suite, known_nodes
-from services.ctl.confirmation import confirm_plan, dry_run
+from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import PAGE_SIZE
-from services.ctl.session import CommandSession, command, continues, requester
+from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import Line, bad, good, line, strong, warn, wrapped
-from services.ctl.views.impact import impact_lines
-from services.ctl.views.plan import progress_line
-from services.ctl.views.recoveries import result_lines
+from services.shared.topology.key import is_endpoint
+lazy from services.ctl.confirmation import confirm_plan, dry_run
+lazy from services.ctl.views.impact import impact_lines
+lazy from services.ctl.views.plan import progress_line
+lazy from services.ctl.views.recoveries import result_lines
 
 
 class RecoveryOrPlan(TypedDict, total=False):
@@ -247,7 +248,7 @@ def _request(target: str, cluster: str, *, everything: bool) -> policy_pb2.Ackno
         return policy_pb2.AcknowledgeRequest(all=True)
     if cluster:
         return policy_pb2.AcknowledgeRequest(cluster=cluster)
-    if names_instance(target):
+    if is_endpoint(target):
         return policy_pb2.AcknowledgeRequest(instance=parse_endpoint(target))
     return policy_pb2.AcknowledgeRequest(recovery_id=target)
 

@@ -25,11 +25,10 @@ from primacy.recovery.v1.health_pb2 import (
 
 from services.ctl.arguments import NodeArgument, parse_node, parse_seconds, password_of
 from services.ctl.client import DISCOVERY, HEALTH, Suite, known_nodes
-from services.ctl.enrollment import enroll_file, parse_token
+from services.ctl.command import OptionGroup, Output, command
 from services.ctl.failure import CtlError, Exit, file_errors
 from services.ctl.output import OutputFormat, json_line
-from services.ctl.session import CommandSession, OptionGroup, Output, command
-from services.ctl.systemd import has_unit, systemctl
+from services.ctl.session import CommandSession
 from services.ctl.text import good, line, strong
 from services.ctl.views.haproxy import (
     HEADING,
@@ -44,12 +43,15 @@ from services.ctl.views.haproxy import (
     script,
     tls_parameters,
 )
-from services.ctl.views.proxysql import preview_lines
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.values import parse_host_port
-from services.shared.runtime.private_files import replace_file
 from services.shared.topology.key import key_of
+lazy from services.ctl.client_settings import ClientSettings
+lazy from services.ctl.enrollment import enroll_file, parse_token
+lazy from services.ctl.systemd import has_unit, systemctl
+lazy from services.ctl.views.proxysql import preview_lines
+lazy from services.shared.runtime.private_files import replace_file
 
 _DIRECTORY: Final = Path("/etc/haproxy")
 _UNIT: Final = "haproxy.service"
@@ -149,10 +151,7 @@ def join(
     )
 
     async def read_group() -> tuple[list[RoutedCluster], tuple[str, ...]]:
-        from services.ctl.settings import CtlSettings
-
-        settings = CtlSettings(tls_ca_file=ca_file, tls_cert_file=certificate, tls_key_file=key_file)
-        async with Suite((node,), _CALL_S, settings) as suite:
+        async with Suite((node,), _CALL_S, ClientSettings(tls_files=(ca_file, key_file, certificate))) as suite:
             return await _clusters_and_gateways(suite, options.clusters)
 
     with file_errors():

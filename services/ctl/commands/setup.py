@@ -23,6 +23,8 @@ from services.ctl.agent_files import JoinedAgent, configured_data_dir, configure
 from services.ctl.arguments import NodeArgument, parse_endpoint, parse_node, parse_span
 from services.ctl.certificates import RoleOption, check_name, parse_grant
 from services.ctl.client import GET_STATUS, GROUP, PRIMARIES, REGISTRY, Api, CallFailed, Suite, leader_first, members
+from services.ctl.client_settings import read_client_settings
+from services.ctl.command import OptionGroup, Output, OutputOption, command
 from services.ctl.commands.database_host import AccountOptions, AgentOptions, AgentPlan, known_endpoints
 from services.ctl.commands.status import node_status
 from services.ctl.enrollment import REDEEMERS, enroll_file, parse_token
@@ -34,14 +36,12 @@ from services.ctl.open_ports import require_open_node, require_open_servers, req
 from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask
 from services.ctl.render import Renderer
-from services.ctl.session import CommandSession, OptionGroup, Output, OutputOption, command, requester
-from services.ctl.settings import CtlSettings
+from services.ctl.session import CommandSession, requester
 from services.ctl.systemd import has_unit, systemctl
 from services.ctl.text import Line, good, line, strong, time_text, warn
 from services.ctl.views.access import SHOWN_DIGITS
 from services.ctl.views.registry import DEFAULT_DURABILITY_LINES
 from services.shared.runtime.config.nodes import NodeAddress, Service
-from services.shared.runtime.config.settings import load_settings
 from services.shared.runtime.config.values import (
     CONFIG_FILE,
     CONFIG_VARIABLE,
@@ -559,7 +559,7 @@ def login(
         os.environ.update(variables)
 
         async def nodes() -> Sequence[NodeAddress]:
-            async with Suite((node,), _CALL_S, load_settings(CtlSettings, os.environ)) as suite:
+            async with Suite((node,), _CALL_S, read_client_settings(os.environ)) as suite:
                 return members(await suite.first(GET_STATUS))
 
         variables["PRIMACY_NODES"] = ",".join(map(str, asyncio.run(nodes())))
@@ -626,7 +626,7 @@ async def _leader_status(suite: Suite) -> consensus_pb2.GetStatusResponse:
 
 def _suite(config_file: Path, *nodes: NodeAddress) -> Suite:
     """Return a client with the certificate of a node's configuration."""
-    return Suite(nodes, _CALL_S, load_settings(CtlSettings, {**os.environ, CONFIG_VARIABLE: str(config_file)}))
+    return Suite(nodes, _CALL_S, read_client_settings({**os.environ, CONFIG_VARIABLE: str(config_file)}))
 
 
 def _has_target() -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Awaitable, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Final, NotRequired, TypedDict
+from typing import Annotated, Final, NotRequired, TypedDict
 
 import typer
 from primacy.analysis.v1 import analysis_pb2
@@ -27,13 +27,18 @@ from services.ctl.client import (
     load_ctl_settings,
     open_ctl_channel,
 )
-from services.ctl.commands.findings import complete_advice, list_findings
+from services.ctl.command import Output, command
 from services.ctl.failure import CtlError, Exit
-from services.ctl.health_check import EXIT_CODES, SERVING, UNREACHABLE, grpc_health, http_health
-from services.ctl.session import CommandSession, Output, TimeoutOption, command
+from services.ctl.session import CommandSession, TimeoutOption
 from services.ctl.text import Line, enum_code, good, line, section, warn, wrapped
-from services.ctl.views.findings import blockers_lines, findings_lines, other_blockers_lines
-from services.ctl.views.status import (
+from services.shared.runtime.clock import monotonic_s, wall_now
+from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.config.values import parse_host_port
+lazy from services.ctl.client_settings import ClientSettings
+lazy from services.ctl.commands.findings import complete_advice, list_findings
+lazy from services.ctl.health_check import EXIT_CODES, SERVING, UNREACHABLE, grpc_health, http_health
+lazy from services.ctl.views.findings import blockers_lines, findings_lines, other_blockers_lines
+lazy from services.ctl.views.status import (
     NodeStatus,
     health_lines,
     ignored_endpoints,
@@ -41,15 +46,9 @@ from services.ctl.views.status import (
     unlisted_nodes_lines,
     verdict_of,
 )
-from services.shared.runtime.clock import monotonic_s, wall_now
-from services.shared.runtime.config.nodes import NodeAddress, Service
-from services.shared.runtime.config.values import parse_host_port
-
-if TYPE_CHECKING:
-    from services.ctl.settings import CtlSettings
 
 
-async def _gateway_health(endpoint: str, timeout_s: float, settings: CtlSettings | None) -> str:
+async def _gateway_health(endpoint: str, timeout_s: float, settings: ClientSettings | None) -> str:
     tls = None
     if settings is not None and settings.tls_enabled:
         authorities, key, certificate = settings.tls_files
@@ -121,14 +120,14 @@ async def status(
         "fleet": response.fleet,
         "clusters": list(response.clusters),
     }
-    lines = health_lines(response, wall_now(), of_cluster=bool(cluster), full=full)
+    now, details = wall_now(), []
     if full:
         problems, nodes = await asyncio.gather(
             _add_problems(value, suite, cluster, everything=everything), _node_statuses(suite)
         )
         value["nodes"], value["ignored"] = [_json(node) for node in nodes], ignored_endpoints(nodes)
-        lines += [*problems, *section("nodes", [*nodes_lines(nodes), *unlisted_nodes_lines(nodes)])]
-    session.show(lambda: lines, value)
+        details = [*problems, *section("nodes", [*nodes_lines(nodes), *unlisted_nodes_lines(nodes)])]
+    session.show(lambda: health_lines(response, now, of_cluster=bool(cluster), full=full) + details, value)
     return Exit.OK if verdict == pb.VERDICT_HEALTHY else failure
 
 
@@ -168,23 +167,32 @@ async def _await_health(
 
 async def _add_problems(value: Status, suite: Suite, cluster: str, *, everything: bool) -> list[Line]:
     """Add the findings and the blocked recoveries to a status, as far as they can be read, and return their lines."""
-    blocked, now = await blocked_findings(suite, cluster), wall_now()
+    least = analysis_pb2.SEVERITY_INFO if everything else analysis_pb2.SEVERITY_UNSPECIFIED
+    blocked, response = await asyncio.gather(blocked_findings(suite, cluster), _advised_findings(suite, cluster, least))
+    now = wall_now()
     if blocked is not None:
         value["blocked"] = blocked
-    least = analysis_pb2.SEVERITY_INFO if everything else analysis_pb2.SEVERITY_UNSPECIFIED
-    try:
-        response = await list_findings(suite, cluster, least)
-    except CtlError as error:
-        unknown = wrapped([line(warn("findings are unknown"), f": {error}")])
+    if isinstance(response, CtlError):
+        unknown = wrapped([line(warn("findings are unknown"), f": {response}")])
         return [*unknown, *section("blocked", blockers_lines(blocked, now))]
     findings, lost = response.findings, response.lost_data_centers
-    await complete_advice(suite, findings)
     value["findings"], value["lost_data_centers"] = findings, lost
     staleness = response.staleness.ToTimedelta() if response.HasField("staleness") else None
     return [
         *section("findings", findings_lines(findings, staleness, now, blocked, lost, everything=everything)),
         *section("blocked", other_blockers_lines(findings, blocked or (), now, everything=everything)),
     ]
+
+
+async def _advised_findings(
+    suite: Suite, cluster: str, least: analysis_pb2.Severity.ValueType
+) -> analysis_pb2.ListFindingsResponse | CtlError:
+    try:
+        response = await list_findings(suite, cluster, least)
+    except CtlError as error:
+        return error
+    await complete_advice(suite, response.findings)
+    return response
 
 
 async def _node_statuses(suite: Suite) -> list[NodeStatus]:

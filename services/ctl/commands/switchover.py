@@ -30,15 +30,16 @@ from services.ctl.arguments import (
     parse_seconds,
 )
 from services.ctl.client import PRIMARIES, RECOVERY, Call, Suite, expected_epoch
-from services.ctl.commands.plan import KINDS, show_offline_plan, show_plan
-from services.ctl.commands.recoveries import RecoveryOrPlan, show_started
-from services.ctl.confirmation import bind, confirm_plan, dry_run
+from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
 from services.ctl.prompt import can_ask
-from services.ctl.session import CommandSession, command, requester
-from services.ctl.views.impact import impact_lines
-from services.ctl.views.plan import plan_lines, run_plan_line
-from services.shared.narration.impact import gives_up_data
+from services.ctl.session import CommandSession, requester
+lazy from services.ctl.commands.plan import KINDS, show_offline_plan, show_plan
+lazy from services.ctl.commands.recoveries import RecoveryOrPlan, show_started
+lazy from services.ctl.confirmation import bind, confirm_plan, dry_run
+lazy from services.ctl.views.impact import impact_lines
+lazy from services.ctl.views.plan import plan_lines, run_plan_line
+lazy from services.shared.narration.impact import gives_up_data
 
 ExpectSuccessorOption = Annotated[
     str,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import sys
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Annotated, Final, NotRequired, TypedDict
 
@@ -18,19 +18,20 @@ from primacy.topology.v1 import topology_pb2
 
 from services.ctl.arguments import OnlyClusterArgument, parse_endpoint
 from services.ctl.client import DISCOVERY, PRIMARIES, NodeResult, Suite, get_health, known_nodes
-from services.ctl.commands.findings import list_findings
+from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat, json_line
-from services.ctl.pictures.formats import dot, mermaid, svg
 from services.ctl.render import Renderer
-from services.ctl.session import CommandSession, command
+from services.ctl.session import CommandSession
 from services.ctl.text import Line, bad, endpoint_text, good, indent, line, plain, strong, warn
-from services.ctl.views.registry import DEFAULT_DURABILITY_LINES
-from services.ctl.views.topology import LINES, chosen_clusters, clusters_lines, primaries_lines, topology_lines
-from services.shared.offline.offline_file import problem_of, read_offline_file, read_text
-from services.shared.offline.snapshot_file import SnapshotFileError
-from services.shared.topology.convert import snapshot_from_proto, snapshot_to_proto
-from services.shared.topology.snapshot import TopologySnapshot
+from services.ctl.views.cluster_list import LINES, chosen_clusters, clusters_lines, primaries_lines
+lazy from services.ctl.commands.findings import list_findings
+lazy from services.ctl.pictures.formats import dot, mermaid, svg
+lazy from services.ctl.views.registry import DEFAULT_DURABILITY_LINES
+lazy from services.ctl.views.topology import topology_lines
+lazy from services.shared.offline.offline_file import problem_of, read_offline_file, read_text
+lazy from services.shared.offline.snapshot_file import SnapshotFileError
+lazy from services.shared.topology.convert import snapshot_from_proto, snapshot_to_proto
 
 _MANY: Final = 10
 """The trees of more clusters do not fit on a screen."""
@@ -46,13 +47,6 @@ class Form(enum.StrEnum):
     DOT = "dot"
     MERMAID = "mermaid"
     SVG = "svg"
-
-
-_PICTURES: Final[Mapping[Form, Callable[[TopologySnapshot], str]]] = {
-    Form.DOT: dot,
-    Form.MERMAID: mermaid,
-    Form.SVG: svg,
-}
 
 
 @command()
@@ -183,7 +177,8 @@ def _show(
         case Form.JSON:
             print(json_line(snapshot), flush=True)
         case _:
-            print(_PICTURES[form](snapshot_from_proto(snapshot)), flush=True)
+            draw = {Form.DOT: dot, Form.MERMAID: mermaid, Form.SVG: svg}[form]
+            print(draw(snapshot_from_proto(snapshot)), flush=True)
 
 
 class DiscoveredByNode(TypedDict):

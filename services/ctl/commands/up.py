@@ -21,11 +21,11 @@ from primacy.recovery.v1 import recovery_pb2
 
 from services.ctl.arguments import parse_instance
 from services.ctl.client import RECOVERY, Suite, load_ctl_settings
+from services.ctl.command import Output, command
 from services.ctl.commands.recoveries import ended
 from services.ctl.configuration import configured_mode, mistakes
 from services.ctl.failure import CtlError, Exit, file_errors
 from services.ctl.node_files import NodeFiles
-from services.ctl.session import Output, command
 from services.ctl.settings import CtlSettings
 from services.ctl.text import good, line, strong
 from services.ctl.up.layout import (
@@ -179,8 +179,8 @@ def _run_local_group(options: SuiteOptions, output: Output[UpEvent]) -> bool:
 
 def _check_local_users() -> None:
     """Raise `CtlError` if the services could not tell their owner from the other users of this machine."""
-    settings = load_ctl_settings()
-    if settings is not None and (settings.tls_enabled or settings.allow_plaintext):
+    settings = load_settings(CtlSettings, os.environ)
+    if settings.tls_enabled or settings.allow_plaintext:
         return
     try:
         local_users()

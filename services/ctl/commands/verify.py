@@ -9,8 +9,9 @@ from primacy.consensus.v1.cluster_pb2 import Verification
 from primacy.recovery.v1 import planned_work_pb2 as pb
 
 from services.ctl.client import PLANNED_WORK
+from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
-from services.ctl.session import CommandSession, command, continues, requester
+from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import dim, line, wrapped
 from services.ctl.views.verification import is_noticeable, progress_line, result_lines
 

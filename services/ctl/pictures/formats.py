@@ -6,8 +6,8 @@ Wikis and code hosting sites render Mermaid in a page. The SVG is self-contained
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from html import escape
 from typing import Final
-from xml.sax.saxutils import escape
 
 from services.ctl.pictures.graph import Arrow, Card, Frame, Layout, frames
 from services.ctl.text import Style, shortened
@@ -146,7 +146,7 @@ def _layout(frame: Frame) -> Layout:
 
 def _svg_frame(frame: Frame, layout: Layout, width: float, height: float) -> Iterator[str]:
     yield f'<rect class="frame" width="{width:g}" height="{height:g}" rx="8"/>'
-    yield f'<text class="title" x="{_PAD}" y="{_TITLE - 12}">{escape(frame.title)}</text>'
+    yield f'<text class="title" x="{_PAD}" y="{_TITLE - 12}">{_xml_text(frame.title)}</text>'
     yield f'<g transform="translate({_PAD} {_TITLE:g})">'
     yield from (_path(arrow, layout) for arrow in frame.arrows)
     for card in frame.cards.values():
@@ -158,12 +158,12 @@ def _card(card: Card, layout: Layout) -> Iterator[str]:
     place, height = layout.places[card.key], layout.heights[card.key]
     kind = "card primary" if card.primary else "card"
     yield f'<g transform="translate({place.x:g} {place.y:g})">'
-    yield f"<title>{escape(chr(10).join((card.name, card.facts, *card.notes)))}</title>"
+    yield f"<title>{_xml_text(chr(10).join((card.name, card.facts, *card.notes)))}</title>"
     yield f'<rect class="{kind} {card.tone.value}" width="{_WIDTH:g}" height="{height:g}" rx="6"/>'
     texts = [("name", card.name), ("facts", card.facts), *((card.tone.value, note) for note in card.notes)]
     for number, (style, text) in enumerate(texts):
         y = _PAD + 12 + number * _LINE
-        yield f'<text class="{style}" x="{_PAD:g}" y="{y:g}">{escape(shortened(text))}</text>'
+        yield f'<text class="{style}" x="{_PAD:g}" y="{y:g}">{_xml_text(shortened(text))}</text>'
     yield "</g>"
 
 
@@ -180,6 +180,10 @@ def _path(arrow: Arrow, layout: Layout) -> str:
         far = max(x1, x2) + _LOOP
         around = 1.5 * _LOOP if y1 == y2 else 0  # Keeps clear of the arrow between the same two cards.
         bend, tip = f"C {far:g} {y1 + around:g} {far:g} {y2 + around:g}", "l 7 -4 m -7 4 l 7 4"
-    label = f"<title>{escape(arrow.label)}</title>" if arrow.label else ""
+    label = f"<title>{_xml_text(arrow.label)}</title>" if arrow.label else ""
     path = f"M {x1:g} {y1:g} {bend} {x2:g} {y2:g} {tip}"
     return f'<path class="{arrow.tone.value}" d="{path}">{label}</path>'
+
+
+def _xml_text(text: str) -> str:
+    return escape(text, quote=False)

@@ -19,9 +19,10 @@ from importlib import import_module
 from typing import Final, NoReturn, TextIO
 
 from services.ctl.up.layout import START_ORDER
-from services.shared.runtime.config.configuration import InvalidSettings, read_settings
+from services.shared.runtime.config.configuration import read_settings
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.settings import ServiceSettings, start_process
+from services.shared.runtime.config.sources import InvalidSettings
 from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.logs import log_with
 from services.shared.runtime.process import tune_for_latency

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from primacy.advice.v1.advice_pb2 import Advice
 
 from services.ctl.text import Line, Span, dim, indent, line, strong
-from services.shared.advice.advice import AdviceStep, Option, Request, RunSql
-from services.shared.advice.convert import advice_from_proto, labelled
+lazy from services.shared.advice.advice import AdviceStep, Option, Request, RunSql
+lazy from services.shared.advice.convert import advice_from_proto, labelled
 
 
 def advice_lines(advice: Advice) -> list[Line]:

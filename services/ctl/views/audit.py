@@ -11,7 +11,7 @@ from typing import Any, Final
 from primacy.consensus.v1 import audit_pb2 as pb
 
 from services.ctl.text import Cell, Line, bad, columns, dim, good, line, second_text, strong
-from services.ctl.views.access import SHOWN_DIGITS
+lazy from services.ctl.views.access import SHOWN_DIGITS
 
 _NOT_SHOWN: Final = frozenset(
     ("request_id", "validate_only", "update_mask", "etag", "session_call", "log_index", "write_time", "issuer_key_id")

@@ -26,13 +26,10 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
-from services.ctl.views.impact import consequence_lines
-from services.shared.mapping import mapping
-from services.shared.narration.recoveries import format_outage, name_drain_state, name_procedure
-from services.shared.topology.drift import Drift, drift_text
-
-_drift_from_proto = mapping(Drift, topology_pb2.Drift)[1]
-"""`topology.convert` has it too, but importing all its conversions takes a fifth of `primacy status`."""
+lazy from services.ctl.views.impact import consequence_lines
+lazy from services.shared.narration.recoveries import format_outage, name_drain_state, name_procedure
+lazy from services.shared.topology.convert import drift_from_proto
+lazy from services.shared.topology.drift import drift_text
 
 _SETTLED = (topology_pb2.ROLE_PRIMARY, topology_pb2.ROLE_REPLICA)
 _GRADES = {
@@ -153,7 +150,7 @@ def _remarks(member: ClusterMember, cluster: health_pb2.ClusterHealth, *, is_mon
     if member.server_uuid == cluster.partner:
         yield "is the declared co-primary"
     if member.drift and all(replica.endpoint != member.endpoint for replica in cluster.replicas):
-        yield drift_text(map(_drift_from_proto, member.drift), subject="").lstrip()
+        yield drift_text(map(drift_from_proto, member.drift), subject="").lstrip()
     if member.HasField("next_try_time"):
         yield f"gets no automatic recovery attempt before {time_text(member.next_try_time)}"
 

@@ -39,10 +39,10 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
-from services.ctl.views.advice import advice_lines
-from services.shared.topology.findings import code_for
-from services.shared.topology.reading import STALE_AFTER
 from services.shared.wording import and_more
+lazy from services.ctl.views.advice import advice_lines
+lazy from services.shared.topology.findings import code_for
+lazy from services.shared.topology.reading import STALE_AFTER
 
 
 def blockers_lines(blocked: Sequence[recovery_pb2.BlockedFinding] | None, now: datetime) -> list[Line]:

@@ -11,9 +11,9 @@ from primacy.consensus.v1 import audit_pb2
 from primacy.recovery.v1 import event_pb2, recovery_pb2
 
 from services.ctl.text import Line, dim, line
-from services.ctl.views.audit import audit_lines
-from services.ctl.views.findings import attempts_lines, change_line
-from services.ctl.views.recoveries import recoveries_lines
+lazy from services.ctl.views.audit import audit_lines
+lazy from services.ctl.views.findings import attempts_lines, change_line
+lazy from services.ctl.views.recoveries import recoveries_lines
 
 
 class History(TypedDict, total=False):

@@ -26,12 +26,12 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
-from services.ctl.views.status import verdict_word
-from services.ctl.views.topology import HEADER, cells
-from services.shared.narration.recoveries import format_outage
-from services.shared.topology.instance import Instance
-from services.shared.topology.role import Role
 from services.shared.wording import and_more
+lazy from services.ctl.views.status import verdict_word
+lazy from services.ctl.views.topology import HEADER, cells
+lazy from services.shared.narration.recoveries import format_outage
+lazy from services.shared.topology.instance import Instance
+lazy from services.shared.topology.role import Role
 
 _SHOWN_GAPS: Final = 5
 

@@ -34,14 +34,14 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
-from services.ctl.views.findings import finding_name
-from services.ctl.views.impact import consequence_lines
-from services.shared.mysql.option_file import SECTION
 from services.shared.mysql.settable import SETTABLE
-from services.shared.narration.loss import name_loss
-from services.shared.narration.recoveries import summarize_change
 from services.shared.topology.key import key_of
 from services.shared.wording import quoted
+lazy from services.ctl.views.findings import finding_name
+lazy from services.ctl.views.impact import consequence_lines
+lazy from services.shared.mysql.option_file import SECTION
+lazy from services.shared.narration.loss import name_loss
+lazy from services.shared.narration.recoveries import summarize_change
 
 _VERDICTS: Final[Mapping[int, Style]] = {
     recovery_pb2.CANDIDATE_VERDICT_CHOSEN: Style.GOOD,

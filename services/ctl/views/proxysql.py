@@ -5,7 +5,7 @@ from __future__ import annotations
 from primacy.recovery.v1.health_pb2 import PreviewProxysqlResponse
 
 from services.ctl.text import Cell, Line, columns, dim, indent, line, warn, wrapped
-from services.ctl.views.advice import to_do_lines
+lazy from services.ctl.views.advice import to_do_lines
 
 
 def preview_lines(preview: PreviewProxysqlResponse) -> list[Line]:

@@ -9,7 +9,6 @@ from typing import Final
 
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.ctl.arguments import names_instance
 from services.ctl.text import (
     Line,
     Span,
@@ -30,7 +29,8 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
-from services.ctl.views.plan import (
+from services.shared.topology.key import is_endpoint
+lazy from services.ctl.views.plan import (
     brief_loss_line,
     candidate_lines,
     data_lines,
@@ -43,8 +43,8 @@ from services.ctl.views.plan import (
     steps_lines,
     unfinished_lines,
 )
-from services.shared.narration.recoveries import narrate
-from services.shared.topology.findings import code_for
+lazy from services.shared.narration.recoveries import narrate
+lazy from services.shared.topology.findings import code_for
 
 _AUTOMATIC: Final = "automatic"
 """`started_by` of a recovery that no caller requested."""
@@ -91,7 +91,7 @@ def recovery_cells(recovery: pb.Recovery) -> tuple[Line, ...]:
 def _cluster(recovery: pb.Recovery) -> str:
     """Return the name of a cluster; without an alias, it is that of a server that may no longer exist."""
     alias = recovery.cluster_alias
-    return recovery.cluster_id if not alias or names_instance(alias) else alias
+    return recovery.cluster_id if not alias or is_endpoint(alias) else alias
 
 
 def summary_lines(recovery: pb.Recovery) -> list[Line]:

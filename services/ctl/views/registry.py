@@ -27,7 +27,7 @@ from services.ctl.text import (
     time_text,
     warn,
 )
-from services.shared.registry.policy import FIELDS, field_text, option_name, values_of
+lazy from services.shared.registry.policy import FIELDS, field_text, option_name, values_of
 
 Cells = tuple[Cell, ...]
 

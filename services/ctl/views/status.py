@@ -16,7 +16,6 @@ from primacy.consensus.v1 import consensus_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2
 
-from services.ctl.health_check import SERVING
 from services.ctl.text import (
     COLUMNS,
     Cell,
@@ -38,13 +37,14 @@ from services.ctl.text import (
     width,
     wrapped,
 )
-from services.ctl.views.advice import to_do_lines
-from services.ctl.views.cluster import last_promotion_lines, planned_work_lines, standby_line, unsettled_lines
-from services.ctl.views.consensus import BLOCKER_SENTENCES
-from services.ctl.views.verification import last_verification_lines
-from services.shared.advice.convert import advice_from_proto
-from services.shared.topology.instance import heading_of
+from services.shared.topology.key import heading_of
 from services.shared.wording import and_more
+lazy from services.ctl.health_check import SERVING
+lazy from services.ctl.views.advice import to_do_lines
+lazy from services.ctl.views.cluster import last_promotion_lines, planned_work_lines, standby_line, unsettled_lines
+lazy from services.ctl.views.consensus import BLOCKER_SENTENCES
+lazy from services.ctl.views.verification import last_verification_lines
+lazy from services.shared.advice.convert import advice_from_proto
 
 _SCREEN: Final = 18
 """Lines for clusters and the group, after which further clusters get no story."""

@@ -1,4 +1,4 @@
-"""Views of the topology: many clusters with a line each, the worst first, or one line per instance, below its source.
+"""Views of the topology: one line per instance, below its source.
 
 Replication is a graph, so a tree cannot show all relations: an instance with several sources is shown below the first
 one, and co-primaries below the one that accepts writes. Notes show the other relations.
@@ -9,28 +9,20 @@ line of their instance.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import primary_pb2
-from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.ctl.text import (
     UNKNOWN,
-    Cell,
     Line,
     Span,
     TreeLine,
     bad,
     columns,
     dim,
-    duration_text,
-    endpoint_text,
     good,
     indent,
     line,
@@ -38,89 +30,18 @@ from services.ctl.text import (
     shortened,
     span_text,
     strong,
-    time_text,
     tree_rows,
     warn,
     wrapped,
 )
-from services.ctl.views.cluster import record_lines
-from services.ctl.views.findings import finding_name, is_alarm
-from services.shared.topology.channel import ReplicationChannel
-from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.snapshot import Cluster, TopologySnapshot
-from services.shared.wording import and_more
+lazy from services.ctl.views.cluster import record_lines
+lazy from services.shared.topology.channel import ReplicationChannel
+lazy from services.shared.topology.instance import Instance, PromotionRule
+lazy from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
-LINES: Final = 40
-"""As many as fit on a screen."""
 _SHOWN_BY_TREE: Final = (Role.PRIMARY, Role.REPLICA)
-
-
-def chosen_clusters(
-    clusters: Sequence[topology_pb2.Cluster],
-    findings: Sequence[analysis_pb2.Finding],
-    *,
-    name: str = "",
-    problems: bool = False,
-    within: Collection[str] | None = None,
-) -> list[tuple[topology_pb2.Cluster, list[analysis_pb2.Finding]]]:
-    """Return the selected clusters with their findings, the worst first.
-
-    Args:
-        findings: All findings, the most urgent first.
-        name: Only clusters whose alias, domain or primary contains this text.
-        problems: Only clusters with findings, or without a primary.
-        within: Only clusters with these ids; None = all.
-    """
-    alarms = defaultdict(list)
-    for finding in findings:
-        if is_alarm(finding):
-            alarms[finding.cluster_id].append(finding)
-    entries = [
-        (cluster, alarms.get(cluster.cluster_id, []))
-        for cluster in clusters
-        if (within is None or cluster.cluster_id in within) and name.lower() in _names(cluster)
-    ]
-    wrong = [entry for entry in entries if entry[1] or not entry[0].primary]
-    return sorted(wrong if problems else entries, key=_rank)
-
-
-def _names(cluster: topology_pb2.Cluster) -> str:
-    return f"{cluster.alias} {cluster.domain} {endpoint_text(cluster.primary)}".lower()
-
-
-def _rank(entry: tuple[topology_pb2.Cluster, Sequence[analysis_pb2.Finding]]) -> tuple[int, bool, int, str, str]:
-    cluster, alarms = entry
-    severity = max((finding.severity for finding in alarms), default=0)
-    return -severity, bool(cluster.primary), -len(alarms), cluster.alias, cluster.cluster_id
-
-
-def clusters_lines(
-    clusters: Sequence[tuple[topology_pb2.Cluster, Sequence[analysis_pb2.Finding]]], most: int = LINES
-) -> list[Line]:
-    """Return one line per chosen cluster, at most `most` (0 = all), then the number of omitted clusters."""
-    if not clusters:
-        return [line("no cluster matches")]
-    shown = clusters[: most or None]
-    left = len(clusters) - len(shown)
-    rest = and_more(left, "{}; --problems, --name and --data-center filter the list, --limit 0 shows all")
-    return [*columns([_row(cluster, alarms) for cluster, alarms in shown]), *([line(dim(rest))] if left else [])]
-
-
-def _row(cluster: topology_pb2.Cluster, alarms: Sequence[analysis_pb2.Finding]) -> tuple[Cell, ...]:
-    primary = endpoint_text(cluster.primary) if cluster.primary else ""
-    role: Cell = f"primary {primary}" if primary else warn("no primary, or more than one")
-    count = f"{cluster.instance_count} server{'' if cluster.instance_count == 1 else 's'}"
-    return strong(cluster.alias), role, count, _worst_finding(alarms)
-
-
-def _worst_finding(alarms: Sequence[analysis_pb2.Finding]) -> Cell:
-    if not alarms:
-        return ""
-    worst = alarms[0]
-    mark = bad if worst.severity == analysis_pb2.SEVERITY_CRITICAL else warn
-    return mark(finding_name(worst) + and_more(len(alarms) - 1))
 
 
 @dataclass(frozen=True, slots=True)
@@ -362,58 +283,3 @@ def _subtree(branch: Branch, primary: InstanceKey | None) -> TreeLine:
     instance = branch.instance
     name = strong(str(instance.key)) if instance.key == primary else str(instance.key)
     return TreeLine((name, *cells(instance)), tuple(_subtree(replica, primary) for replica in branch.replicas))
-
-
-def host_lines(names: Sequence[discovery_pb2.HostName]) -> list[Line]:
-    """Return one line per host, aligned."""
-    if not names:
-        return [line("no host names: all instances are known by address, or there are none")]
-    return columns([_host_cells(name) for name in names])
-
-
-def _host_cells(name: discovery_pb2.HostName) -> Sequence[Cell]:
-    problem = f"refused: {name.refused}" if name.refused else name.error
-    return (
-        strong(name.host),
-        ", ".join(name.addresses) or "-",
-        name.canonical_name if name.canonical_name != name.host else "-",
-        dim(f"until {time_text(name.expire_time)}"),
-        bad(problem) if problem else "",
-    )
-
-
-def resolved_lines(response: discovery_pb2.ResolveResponse) -> list[Line]:
-    """Return the addresses of a name, and whether the port accepts connections."""
-    if response.connected:
-        listens = good(f"accepts connections ({duration_text(response.connect_latency)})")
-    else:
-        listens = bad(f"does not accept connections: {response.error}")
-    return [line(strong(endpoint_text(response.endpoint)), "  ", ", ".join(response.addresses), "  ", listens)]
-
-
-def cleared_lines(counts: Mapping[str, object]) -> list[Line]:
-    """Return the number of cleared names for each node, or its error."""
-    return [
-        line(strong(node), f" has cleared {value} cached name(s)." if isinstance(value, int) else bad(f": {value}"))
-        for node, value in sorted(counts.items())
-    ]
-
-
-def primaries_lines(primaries: Sequence[primary_pb2.Primary]) -> list[Line]:
-    """Return one line per cluster, aligned."""
-    if not primaries:
-        return [line("primacy has not announced a primary for any cluster yet")]
-    return columns([_primary_cells(primary) for primary in primaries])
-
-
-def _primary_cells(primary: primary_pb2.Primary) -> Sequence[Cell]:
-    since = time_text(primary.publish_time) if primary.HasField("publish_time") else "-"
-    how = f"recovery {primary.recovery_id}" if primary.recovery_id else "discovered"
-    formerly = ", ".join(endpoint_text(former.endpoint) for former in primary.former[:2])
-    return (
-        primary.alias or primary.cluster_id,
-        strong(endpoint_text(primary.endpoint)),
-        f"epoch {primary.epoch}",
-        since,
-        dim(how + (f", formerly {formerly}" if formerly else "")),
-    )

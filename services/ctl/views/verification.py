@@ -11,8 +11,8 @@ from primacy.recovery.v1.planned_work_pb2 import VerifyResponse
 from primacy.topology.v1.topology_pb2 import SchemaComparison, Shortfall
 
 from services.ctl.text import Line, age_text, bad, dim, good, indent, line, printable, warn
-from services.shared.advice.convert import advice_from_proto
 from services.shared.wording import and_more
+lazy from services.shared.advice.convert import advice_from_proto
 
 
 def last_verification_lines(cluster: ClusterHealth, now: datetime) -> list[Line]:

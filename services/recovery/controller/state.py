@@ -41,8 +41,8 @@ from services.shared.registry.items import DISCOVERING_POOL, Registry, Scope, ho
 from services.shared.runtime.clock import boottime_ns, utc_now
 from services.shared.runtime.errors import AmbiguousCluster, ClusterUnknown, InvalidField, RecoveryUnknown
 from services.shared.topology.findings import FindingKind
-from services.shared.topology.instance import Instance, is_endpoint
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey, is_endpoint
 from services.shared.topology.reading_update import ReadingUpdate, renewed
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import Cluster, SnapshotChanges, TopologySnapshot, clusters_named

@@ -19,8 +19,7 @@ from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.items import moment
 from services.shared.topology.findings import FindingKind
-from services.shared.topology.instance import heading_of
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import InstanceKey, heading_of
 
 PENDING_FOR: Final = timedelta(seconds=5)
 """Long enough for an election, the restart of a service, or the second attempt of a login."""

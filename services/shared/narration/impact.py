@@ -7,7 +7,7 @@ from typing import Final
 
 from primacy.advice.v1.impact_pb2 import Consequence, Impact, PrimaryChange
 
-from services.shared.runtime.errors import PlanChanged
+lazy from services.shared.runtime.errors import PlanChanged
 
 DATA: Final = Consequence.KIND_DATA
 PROTECTION: Final = Consequence.KIND_PROTECTION

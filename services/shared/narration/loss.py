@@ -7,7 +7,7 @@ from typing import Final
 
 from primacy.recovery.v1.recovery_pb2 import Loss
 
-from services.shared.topology.gtid import GtidSet, abbreviated
+lazy from services.shared.topology.gtid import GtidSet, abbreviated
 
 _MAX_GTID_SET: Final = 200
 _NAMES: Final = {Loss.STATE_PROVEN_NONE: "none, proven", Loss.STATE_BOUNDED: "bounded", Loss.STATE_UNKNOWN: "unknown"}

@@ -14,15 +14,15 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Any, Final
 
-from google.protobuf.json_format import MessageToDict
 from primacy.consensus.v1 import registry_pb2 as pb
+lazy from google.protobuf.json_format import MessageToDict
 
 from services.shared.group_version import GroupVersion
 from services.shared.mapping import mapping
-from services.shared.registry.items import Registry, Scope, author, scopes_of
-from services.shared.runtime.config.patterns import matches_host, parse_host_patterns
 from services.shared.runtime.config.values import exact_duration_text, exact_size_text, split_list
 from services.shared.topology.key import InstanceKey
+lazy from services.shared.registry.items import Registry, Scope, author, scopes_of
+lazy from services.shared.runtime.config.patterns import matches_host, parse_host_patterns
 
 
 class Mode(enum.Enum):

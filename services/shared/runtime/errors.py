@@ -147,6 +147,13 @@ class DependencyUnavailable(DomainError):
         return f"{self.dependency} is not available: {self.problem}"
 
 
+class ClockStepped(DependencyUnavailable):
+    """A stream must be read again from its start, although nothing has failed."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name, "the clock of this host was stepped")
+
+
 @dataclass
 class WatcherTooSlow(DomainError):
     """A client did not read its stream fast enough, so the stream was closed."""

@@ -7,8 +7,6 @@ one event loop, each with its own clocks, and repeat a run from its seed.
 
 from __future__ import annotations
 
-import asyncio
-import secrets
 import time
 import uuid
 from collections.abc import Callable
@@ -17,6 +15,8 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
+lazy import asyncio
+lazy import secrets
 
 ORIGIN_TOLERANCE_US: Final = 1000
 """Two measurements of the time of the boot that differ by no more than this show no step of the wall clock."""

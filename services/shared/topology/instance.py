@@ -16,7 +16,7 @@ from msgspec import field
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ReplicationFilters
 from services.shared.topology.drift import Drift
 from services.shared.topology.gtid import UNKNOWN_GTIDS, GtidSet
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import InstanceKey, endpoint_in, is_endpoint
 from services.shared.topology.reading import Reading, Suspicion
 from services.shared.topology.role import Role
 from services.shared.topology.server import (
@@ -574,16 +574,6 @@ def in_one_galera_cluster(instances: Collection[Instance]) -> bool:
     return len(names) == 1 and "" not in names
 
 
-def heading_of(alias: str, primary: str) -> str:
-    """Return how people see a cluster. A default alias names its first primary, so the present one replaces it."""
-    return primary if primary and is_endpoint(alias) else alias
-
-
-def is_endpoint(alias: str) -> bool:
-    """Return whether an alias is a default one: the endpoint of a server."""
-    return endpoint_in(alias) is not None
-
-
 def why_invalid_alias(alias: str) -> str:
     """Return why commands could not address a cluster by a name; "" if they can."""
     if is_endpoint(alias):
@@ -606,11 +596,3 @@ def cluster_of_member(name: str, instances: Mapping[InstanceKey, Instance]) -> s
         None,
     )
     return known.cluster_id if known is not None else ""
-
-
-def endpoint_in(text: str) -> InstanceKey | None:
-    """Return the endpoint in a text; None = the text is not an endpoint."""
-    try:
-        return InstanceKey.parse(text) if ":" in text else None
-    except ValueError:
-        return None

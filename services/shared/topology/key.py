@@ -138,3 +138,21 @@ def split_endpoint(text: str, default_port: str = str(DEFAULT_PORT)) -> tuple[st
         return text, default_port
     host, separator, port = text.partition(":")
     return host, port if separator else default_port
+
+
+def endpoint_in(text: str) -> InstanceKey | None:
+    """Return the endpoint in a text; None = the text is not an endpoint."""
+    try:
+        return InstanceKey.parse(text) if ":" in text else None
+    except ValueError:
+        return None
+
+
+def is_endpoint(name: str) -> bool:
+    """Return whether a name is `host:port`, as a default alias is. A name without a port is that of a cluster."""
+    return endpoint_in(name) is not None
+
+
+def heading_of(alias: str, primary: str) -> str:
+    """Return how people see a cluster. A default alias names its first primary, so the present one replaces it."""
+    return primary if primary and is_endpoint(alias) else alias

@@ -11,7 +11,7 @@ import pytest
 
 from lab.nodes.command_line import primacy
 from lab.nodes.forked import REPOSITORY
-from services.ctl.commands.findings import Analyzed
+from services.ctl.commands.analyze import Analyzed
 
 SNAPSHOTS = REPOSITORY / "tests" / "testdata" / "snapshots"
 

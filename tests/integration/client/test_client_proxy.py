@@ -15,7 +15,8 @@ from primacy.consensus.v1.primary_pb2_grpc import PrimaryServiceStub
 from lab.nodes.receivers import Figures, Spans, otlp_receiver
 from services.consensus.transport.peers import open_peer_channel
 from services.recovery.integrations.hooks.caller import open_hook_channel
-from services.shared.runtime.config.settings import EXPORTERS, ServiceSettings, load_exporter
+from services.shared.runtime.config.common import EXPORTERS
+from services.shared.runtime.config.settings import ServiceSettings, load_exporter
 from services.shared.runtime.rpc.grpc_client import open_blocking_channel, open_channel
 from tests.support.company_network import web_proxy
 

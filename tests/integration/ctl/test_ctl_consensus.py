@@ -11,7 +11,7 @@ import grpc
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
 from lab.nodes.consensus_group import STEADY, MemberProcess, consensus_group
-from services.ctl.commands.consensus import NewGroup, Store
+from services.ctl.commands.store import NewGroup, Store
 from services.shared.group_version import MAX_GROUP_VERSION
 
 

@@ -19,15 +19,10 @@ from services.ctl.node_files import NodeFiles, NodeIdentity
 from services.discovery.settings import DiscoverySettings
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.access import MysqlAccess
-from services.shared.runtime.config.configuration import (
-    drop_in_files,
-    internal_names,
-    read_settings,
-    service_of,
-    setting_keys,
-)
+from services.shared.runtime.config.configuration import internal_names, read_settings, service_of, setting_keys
 from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.config.reloading import Reloading
+from services.shared.runtime.config.sources import drop_in_files
 
 ROOT = Path(__file__).parents[3]
 NOT_SETTINGS = {"RECOVERY_UID", "RECOVERY_KIND", "ANALYSIS_LISTNE"}

@@ -14,10 +14,10 @@ from primacy.analysis.v1 import analysis_pb2
 
 from services.agent.settings import read_settings as read_agent_settings
 from services.ctl.__main__ import run
+from services.ctl.client_settings import read_client_settings
 from services.ctl.encrypted_keys import decrypt, encryptor, read_passphrase
 from services.ctl.node_files import NodeFiles
 from services.ctl.orchestrator_file import translate
-from services.ctl.settings import CtlSettings
 from services.ctl.text import plain
 from services.ctl.views.plan import apply_hint
 from services.discovery.assemble import classifiers, filters
@@ -120,14 +120,15 @@ def test_password_in_an_endpoint_is_refused_and_not_repeated(url: str, command: 
 @pytest.mark.parametrize("token", ["primacy_abc\n", "primacy_abc\r\n", f"{BOM}primacy_abc", " primacy_abc \n"])
 def test_token_is_sent_without_what_surrounds_it(token: str, tmp_path: Path) -> None:
     (tmp_path / "token").write_bytes(token.encode())
-    for settings in (CtlSettings(token=token), CtlSettings(token_file=tmp_path / "token")):
+    for variable in ({"PRIMACY_CTL_TOKEN": token}, {"PRIMACY_CTL_TOKEN_FILE": str(tmp_path / "token")}):
+        settings = read_client_settings({"PRIMACY_CONFIG": "", **variable})
         assert settings.token_for("127.0.0.1:1") == "primacy_abc"
 
 
 @pytest.mark.parametrize("token", ["hunter2\nmore", "hunter2…"])
 def test_token_that_cannot_be_sent_is_named(token: str, capsys) -> None:
     with pytest.raises(SystemExit):
-        load_settings(CtlSettings, {"PRIMACY_CONFIG": "", "PRIMACY_CTL_TOKEN": token})
+        read_client_settings({"PRIMACY_CONFIG": "", "PRIMACY_CTL_TOKEN": token})
     message = capsys.readouterr().err
     assert message.startswith("PRIMACY_CTL_TOKEN: ")
     assert "hunter2" not in message

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from lab.nodes.command_line import primacy
-from services.ctl.output import as_json
+from services.ctl.message_json import as_json
 from services.recovery import offline
 from services.recovery.messages.convert import plan_to_proto
 from services.shared.topology.convert import snapshot_to_proto

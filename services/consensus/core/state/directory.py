@@ -18,7 +18,7 @@ from msgspec.structs import astuple, replace
 
 from services.consensus.core.state.commands import PublishPrimary
 from services.consensus.core.state.rows import PRIMARIES, RESTORES, Change, ChangeIndex, Record, Row, RowsOf, Value, put
-from services.shared.topology.instance import is_endpoint
+from services.shared.topology.key import is_endpoint
 
 MAX_FORMER: Final = 8
 

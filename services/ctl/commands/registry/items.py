@@ -9,6 +9,7 @@ import typer
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.ctl.arguments import OnlyClusterArgument, parse_endpoint
+from services.ctl.command import command
 from services.ctl.commands.registry.requests import (
     Author,
     ClusterArgument,
@@ -23,9 +24,9 @@ from services.ctl.commands.registry.requests import (
     show_list,
     write,
 )
-from services.ctl.session import CommandSession, command
+from services.ctl.session import CommandSession
 from services.ctl.text import wrapped
-from services.ctl.views.registry import written_line
+lazy from services.ctl.views.registry import written_line
 
 server_downtime = typer.Typer(help="Suspend the automatic recovery of a server.", no_args_is_help=True)
 cluster_downtime = typer.Typer(help="Suspend the automatic recovery of a whole cluster.", no_args_is_help=True)

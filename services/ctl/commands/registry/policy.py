@@ -16,22 +16,9 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
-from services.ctl.arguments import (
-    FullPlanOption,
-    PlanOption,
-    YesOption,
-    names_instance,
-    parse_endpoint,
-    parse_optional_span,
-)
+from services.ctl.arguments import FullPlanOption, PlanOption, YesOption, parse_endpoint, parse_optional_span
 from services.ctl.client import DISCOVERY, RECOVERY, REGISTRY
-from services.ctl.commands.registry.durability import (
-    await_durability,
-    durability_lines,
-    option_file_lines,
-    plan_durability,
-    require_fleet_privileges,
-)
+from services.ctl.command import command
 from services.ctl.commands.registry.requests import (
     Author,
     ExpiryOption,
@@ -42,14 +29,11 @@ from services.ctl.commands.registry.requests import (
     set_subject,
     suggesting_force,
 )
-from services.ctl.confirmation import bind, dry_run
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask
-from services.ctl.session import CommandSession, command, continues
+from services.ctl.session import CommandSession, continues
 from services.ctl.text import line, warn, wrapped
-from services.ctl.views.impact import impact_lines
-from services.ctl.views.registry import planned_policy_line, standing_lines, written_line
 from services.shared.registry.policy import (
     FIELDS,
     SIZES,
@@ -62,8 +46,18 @@ from services.shared.registry.policy import (
 )
 from services.shared.runtime.config.patterns import matches_host
 from services.shared.runtime.config.values import parse_duration, parse_size
-from services.shared.topology.key import key_of
+from services.shared.topology.key import is_endpoint, key_of
 from services.shared.wording import quoted
+lazy from services.ctl.commands.registry.durability import (
+    await_durability,
+    durability_lines,
+    option_file_lines,
+    plan_durability,
+    require_fleet_privileges,
+)
+lazy from services.ctl.confirmation import bind, dry_run
+lazy from services.ctl.views.impact import impact_lines
+lazy from services.ctl.views.registry import planned_policy_line, standing_lines, written_line
 
 ScopeArgument = Annotated[
     str, typer.Argument(metavar="SCOPE", help="fleet, a cluster (its name or id), or HOST:PORT for one server.")
@@ -314,8 +308,8 @@ async def show_effective(
     ] = "fleet",
 ) -> None:
     """Show the effective policy of a scope with the source of each field, the global switch and the circuit breaker."""
-    request = policy_pb2.GetPolicyRequest(cluster="" if scope == "fleet" or names_instance(scope) else scope)
-    if names_instance(scope):
+    request = policy_pb2.GetPolicyRequest(cluster="" if scope == "fleet" or is_endpoint(scope) else scope)
+    if is_endpoint(scope):
         request.instance = parse_endpoint(scope)
     standing = await session.suite.first(RECOVERY.call(lambda stub: stub.GetPolicy, request))
     session.show(lambda: standing_lines(standing, request.cluster), standing)

@@ -18,13 +18,15 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2
 
-from services.ctl.arguments import RequestIdOption, fields_of, names_instance, parse_endpoint, parse_request_id
+from services.ctl.arguments import RequestIdOption, fields_of, parse_endpoint, parse_request_id
 from services.ctl.client import ANALYSIS, DISCOVERY, HEALTH, PRIMARIES, REGISTRY, Call, Method, Suite, get_cluster_names
+from services.ctl.command import OptionGroup, command, with_parameters_of
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
-from services.ctl.session import CommandSession, OptionGroup, command, requester, with_parameters_of
+from services.ctl.session import CommandSession, requester
 from services.ctl.text import wrapped
-from services.ctl.views.registry import SCOPED_KINDS, item_lines, written_line
+from services.shared.topology.key import is_endpoint
+lazy from services.ctl.views.registry import SCOPED_KINDS, item_lines, written_line
 
 _ALIAS_WAIT_S, _ALIAS_POLL_S = 3.0, 0.05
 
@@ -170,7 +172,7 @@ async def set_subject(suite: Suite, request: Any, subject: str) -> None:
     """Complete a request with the scope of its policy, or else with its cluster; or raise `CtlError`."""
     if "policy" not in request.DESCRIPTOR.fields_by_name:
         request.cluster = await _resolve_cluster(suite, subject)
-    elif names_instance(subject):
+    elif is_endpoint(subject):
         request.policy.instance = parse_endpoint(subject)
     elif subject == "fleet":
         request.policy.fleet = True
@@ -184,7 +186,7 @@ async def _resolve_cluster(suite: Suite, text: str) -> str:
         return str(uuid.UUID(text))
     except ValueError:
         pass
-    if names_instance(text):
+    if is_endpoint(text):
         lookup = discovery_pb2.GetInstanceRequest(instance=parse_endpoint(text))
         return (await suite.first(DISCOVERY.call(lambda stub: stub.GetInstance, lookup))).instance.cluster_id
     by_alias = pb.ListClusterNamesRequest(alias=text)

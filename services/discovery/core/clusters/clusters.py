@@ -8,8 +8,8 @@ from dataclasses import replace
 from services.discovery.core.clusters.classification import Annotations
 from services.discovery.core.clusters.membership import Membership
 from services.discovery.core.model import DirectoryEntry
-from services.shared.topology.instance import Instance, in_one_galera_cluster, is_endpoint
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.instance import Instance, in_one_galera_cluster
+from services.shared.topology.key import InstanceKey, is_endpoint
 from services.shared.topology.role import Role
 from services.shared.topology.server import GroupMemberRole, GroupMemberState
 from services.shared.topology.snapshot import Cluster

@@ -31,8 +31,8 @@ from services.shared.runtime.errors import (
     StaleFencingToken,
 )
 from services.shared.runtime.system import new_uuid
-from services.shared.topology.instance import Instance, endpoint_in, is_endpoint
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey, endpoint_in, is_endpoint
 
 AGAIN_S: Final = 0.05
 MAX_WAIT: Final = timedelta(seconds=5)

@@ -26,8 +26,8 @@ from services.recovery.core.rules.decision.standbys import (
 )
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DomainError
-from services.shared.topology.instance import Instance, endpoint_in, is_endpoint
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey, endpoint_in, is_endpoint
 from services.shared.topology.role import REPLACED, Role
 
 _ATTACHMENT: Final = timedelta(seconds=15)

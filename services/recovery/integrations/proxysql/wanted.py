@@ -27,7 +27,7 @@ from services.recovery.integrations.readers import Readers
 from services.shared.registry.policy import Mode
 from services.shared.replication.data_age import DEFAULT_MAX_LAG
 from services.shared.runtime.clock import utc_now
-from services.shared.topology.instance import is_endpoint
+from services.shared.topology.key import is_endpoint
 
 _REPLACING: Final = frozenset(
     {

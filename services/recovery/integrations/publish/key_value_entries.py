@@ -34,8 +34,7 @@ from dataclasses import dataclass, field
 from typing import Final, Self
 
 from services.recovery.core.model.servers.record import ClusterRecord
-from services.shared.topology.instance import is_endpoint
-from services.shared.topology.key import InstanceKey, parse_endpoint
+from services.shared.topology.key import InstanceKey, is_endpoint, parse_endpoint
 from services.shared.topology.snapshot import Cluster
 
 _ADDRESS: Final = re.compile(r"(consul|consul\+tls|etcd|etcd\+tls|zookeeper)://([^/\s@?]+)/?")

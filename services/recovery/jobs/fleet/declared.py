@@ -17,8 +17,7 @@ from services.shared.registry.items import FLEET, Registry, Scope, expires
 from services.shared.registry.policy import values_of
 from services.shared.runtime.clock import to_wall
 from services.shared.topology.convert import rule_from_proto
-from services.shared.topology.instance import is_endpoint
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import InstanceKey, is_endpoint
 from services.shared.topology.snapshot import TopologySnapshot
 
 

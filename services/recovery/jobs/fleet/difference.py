@@ -23,8 +23,8 @@ from services.shared.registry.items import FLEET, Scope, expires, why_site_is_mi
 from services.shared.registry.policy import LossRule, stored_policy
 from services.shared.runtime.clock import from_wall, wall_now
 from services.shared.topology.convert import rule_to_proto
-from services.shared.topology.instance import endpoint_in, why_invalid_alias
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.instance import why_invalid_alias
+from services.shared.topology.key import InstanceKey, endpoint_in
 
 Values = Mapping[str, Any]
 _NOT_SET: Final = "not set"

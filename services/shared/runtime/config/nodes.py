@@ -6,9 +6,10 @@ import enum
 from dataclasses import dataclass
 from typing import Final, Self
 
-from services.shared.topology.key import parse_endpoint
+from services.shared.topology.key import is_loopback_host, parse_endpoint
 
 DEFAULT_BASE_PORT: Final = 14051
+_WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104
 
 
 class Service(enum.Enum):
@@ -54,6 +55,17 @@ class NodeAddress:
             return None
         return node if recovery == cls(node.host, node.base_port + Service.RECOVERY.value) else None
 
+    def bound(self, bind: str) -> NodeAddress:
+        """Return where the services of this node listen, given the setting `bind`."""
+        everywhere = "::" if ":" in self.host else "0.0.0.0"  # noqa: S104  `listener_problem` demands TLS for it.
+        return NodeAddress(bind or (self.host if is_loopback_host(self.host) else everywhere), self.base_port)
+
+    def local(self, bind: str) -> NodeAddress:
+        """Return where programs on this node's host reach its services; that needs neither DNS nor the network."""
+        host = self.bound(bind).host
+        # A listener at either wildcard also accepts IPv4, and the certificate of a node need not name ::1.
+        return NodeAddress("127.0.0.1" if host in _WILDCARDS else host, self.base_port)
+
     def endpoint(self, service: Service) -> str:
         return join_host_port(self.host, self.base_port + service.value)
 
@@ -72,6 +84,9 @@ class NodeAddress:
 
     def __str__(self) -> str:
         return join_host_port(self.host, self.base_port)
+
+
+DEFAULT_ADDRESS: Final = NodeAddress("127.0.0.1")
 
 
 def join_host_port(host: str, port: int) -> str:

@@ -1,4 +1,4 @@
-"""Settings: one immutable class per service, read in `__main__`; `configuration` lists the sources."""
+"""Settings: one immutable class per service, read in `__main__`; `sources` lists the sources."""
 
 from __future__ import annotations
 
@@ -15,8 +15,16 @@ from typing import Annotated, Any, ClassVar, Final, Self, TextIO
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
 from pydantic_settings import BaseSettings, NoDecode, PydanticBaseSettingsSource, SettingsConfigDict
 
-from services.shared.runtime.config.configuration import Internal, InvalidSettings, Sources, read_settings
-from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.config.common import (
+    check_tls_files,
+    parse_audit_target,
+    parse_exporter,
+    parse_log_level,
+    parse_metrics_exporter,
+)
+from services.shared.runtime.config.configuration import Internal, ModelSources, read_settings
+from services.shared.runtime.config.nodes import DEFAULT_ADDRESS, NodeAddress, Service
+from services.shared.runtime.config.sources import InvalidSettings
 from services.shared.runtime.config.values import (
     EXIT_CONFIG,
     is_loopback,
@@ -30,12 +38,6 @@ from services.shared.runtime.logs import start_logging
 from services.shared.runtime.own_address import RESOLVER
 from services.shared.runtime.process import raise_file_limit
 from services.shared.runtime.tls_socket import TlsSocket
-from services.shared.wording import without_url_secrets
-
-EXPORTERS: Final = "opentelemetry_traces_exporter"
-"""Entry point group of OpenTelemetry's span exporters."""
-METRICS_EXPORTERS: Final = "opentelemetry_metrics_exporter"
-"""Entry point group of OpenTelemetry's metrics exporters."""
 
 
 def load_exporter(group: str, name: str) -> Any:
@@ -69,85 +71,12 @@ def parse_optional_host_port(value: object) -> str:
 
 
 OptionalHostPort = Annotated[str, BeforeValidator(parse_optional_host_port)]
-
-
-def parse_audit_target(value: object) -> str:
-    """Return where records of calls go: a file, `syslog`, `syslog:HOST:PORT` or nothing; may raise `ValueError`."""
-    target = str(value)
-    if target.startswith("syslog:"):
-        parse_host_port(target.removeprefix("syslog:"))
-    elif target not in ("", "syslog") and not os.access(Path(target).parent, os.W_OK | os.X_OK):
-        raise ValueError(f"cannot create a file in {Path(target).parent}")
-    return target
-
-
 AuditTarget = Annotated[str, BeforeValidator(parse_audit_target)]
-
-
-def parse_exporter(value: object) -> str:
-    """Return the name of a span exporter, empty = none; raise `ValueError` if it is not installed."""
-    return _installed("spans", entry_points(group=EXPORTERS).names, value) if value else ""
-
-
-def parse_graphite_url(text: str) -> tuple[str, str] | None:
-    """Return `host:port` and the prefix of `graphite://HOST:PORT[/PREFIX]`; None for a text without that scheme.
-
-    Raises:
-        ValueError: The address or the prefix is malformed.
-    """
-    if not text.startswith("graphite://"):
-        return None
-    address, _, prefix = text.removeprefix("graphite://").partition("/")
-    if not all(part.isascii() and part.replace("-", "_").isidentifier() for part in prefix.split(".") if prefix):
-        raise ValueError(f"the prefix {prefix!r} must consist of names, separated by dots")
-    return parse_host_port(address), prefix or "primacy"
-
-
-def parse_metrics_exporter(value: object) -> str:
-    """Check that a metrics exporter is installed, like `parse_exporter`, or is a valid URL of Graphite."""
-    if parse_graphite_url(str(value)):
-        return str(value)
-    # Prometheus reads metrics itself (`metrics`): the exporter with its name sends nothing.
-    return _installed("metrics", entry_points(group=METRICS_EXPORTERS).names - {"prometheus"}, value) if value else ""
-
-
-def _installed(what: str, installed: set[str], value: object) -> str:
-    if value not in installed:
-        name = without_url_secrets(str(value))  # The address of a collector may have been put here.
-        raise ValueError(f"unknown exporter {name!r} for {what}; installed: {', '.join(sorted(installed))}")
-    return str(value)
-
-
 Exporter = Annotated[str, BeforeValidator(parse_exporter)]
 MetricsExporter = Annotated[str, BeforeValidator(parse_metrics_exporter)]
-
-
-def parse_log_level(value: object) -> str:
-    """Return the name of a log level in capitals, or raise `ValueError`."""
-    level = str(value).upper()
-    if level not in logging.getLevelNamesMapping():
-        raise ValueError(f"{value!r} is not a log level")
-    return level
-
-
 LogLevel = Annotated[str, BeforeValidator(parse_log_level)]
-
-
 Address = Annotated[NodeAddress, NoDecode, PlainValidator(lambda value: NodeAddress.parse(str(value)))]
 _METRICS_OFFSET: Final = 100
-_WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104
-
-
-def bound(address: NodeAddress, bind: str) -> NodeAddress:
-    """Return where the services of a node listen, from the settings with these names."""
-    everywhere = "::" if ":" in address.host else "0.0.0.0"  # noqa: S104  `listener_problem` demands TLS for it.
-    return NodeAddress(bind or (address.host if is_loopback(str(address)) else everywhere), address.base_port)
-
-
-def _local(address: NodeAddress, bind: str) -> NodeAddress:
-    host = bound(address, bind).host
-    # A listener at either wildcard also accepts IPv4, and the certificate of a node need not name ::1.
-    return NodeAddress("127.0.0.1" if host in _WILDCARDS else host, address.base_port)
 
 
 def derived(compute: Callable[[dict[str, Any]], Any]) -> Any:
@@ -157,7 +86,7 @@ def derived(compute: Callable[[dict[str, Any]], Any]) -> Any:
 
 def listener(service: Service) -> Any:
     """Declare a field with the address at which a service listens."""
-    return derived(lambda values: bound(values["address"], values["bind"]).endpoint(service))
+    return derived(lambda values: values["address"].bound(values["bind"]).endpoint(service))
 
 
 def metrics_endpoint(address: NodeAddress, service: Service) -> str:
@@ -172,7 +101,7 @@ def metrics_listener(service: Service) -> Any:
 
 def local_endpoint(service: Service) -> Any:
     """Declare a field with the address at which the other services of this node call a service."""
-    return derived(lambda values: _local(values["address"], values["bind"]).endpoint(service))
+    return derived(lambda values: values["address"].local(values["bind"]).endpoint(service))
 
 
 class ServiceSettings(BaseSettings):
@@ -184,7 +113,7 @@ class ServiceSettings(BaseSettings):
     """Name of this node: in the group, in its certificate, and in logs."""
     site: str = ""
     """Data centre of this node. Used when it creates a group; later, change it with `primacy node update`."""
-    address: Address = NodeAddress("127.0.0.1")
+    address: Address = DEFAULT_ADDRESS
     """`HOST` or `HOST:PORT` at which other nodes and operators reach this node. The services use this port and the five
     after it."""
     bind: str = ""
@@ -245,18 +174,8 @@ class ServiceSettings(BaseSettings):
 
     @model_validator(mode="after")
     def _check_tls(self) -> Self:
-        parts = (self.tls_cert_file, self.tls_key_file, self.tls_ca_file)
-        if any(parts) and not all(parts):
-            raise ValueError("set all of tls.cert_file, tls.key_file and tls.ca_file, or none")
-        for path in filter(None, parts):
-            if not os.access(path, os.R_OK):
-                raise ValueError(f"cannot read {path}")
+        check_tls_files(self.tls_cert_file, self.tls_key_file, self.tls_ca_file)
         return self
-
-    @property
-    def local_address(self) -> NodeAddress:
-        """Where programs on this host reach the services; it needs neither DNS nor the network."""
-        return _local(self.address, self.bind)
 
     def store_of(self, service: Service) -> str:
         """Return the URL of the database of the service that has these settings."""
@@ -295,7 +214,7 @@ def load_settings[SettingsT: ServiceSettings](
 ) -> SettingsT:
     """Return `read_settings`; if there are mistakes, print them and exit with code 78."""
     try:
-        if mistakes := list(Sources(kind, environ).find_unusable_files()):
+        if mistakes := list(ModelSources(kind, environ).find_unusable_files()):
             raise InvalidSettings(mistakes)
         return read_settings(kind, environ, internal)
     except InvalidSettings as invalid:
@@ -313,7 +232,7 @@ def store_directory(service: Service, environ: Mapping[str, str]) -> Path | None
     class OfService(ServiceSettings):
         model_config = SettingsConfigDict(env_prefix=f"PRIMACY_{service.name}_")
 
-    values = {name: str(given.value) for name, given in Sources(OfService, environ).given.items()}
+    values = {name: str(given.value) for name, given in ModelSources(OfService, environ).given.items()}
     if url := values.get("store_url"):
         return Path(url.partition(":///")[2]).parent if url.startswith("sqlite") else None
     return Path(values["data_dir"]) if "data_dir" in values else None

@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from google.rpc import status_pb2
-from grpc_status import rpc_status
+lazy from google.rpc import status_pb2
+lazy from grpc_status import rpc_status
 
-from services.shared.runtime.errors import NotLeader
 from services.shared.runtime.rpc.interceptors import HandlerInterceptor
+lazy from services.shared.runtime.errors import NotLeader
 
 NEVER: Final = ("primacy-forward", "never")
 """Metadata of a call that must be refused with `NOT_LEADER` instead of being forwarded."""
 
-Carry = Callable[[str, bytes, float, NotLeader], Awaitable[bytes]]
+type Carry = Callable[[str, bytes, float, NotLeader], Awaitable[bytes]]
 """Forwards a call: takes the full name of the method, the request, the longest wait in seconds, and the original
 refusal.\n\nRaises `Forwarded` if the leader refuses, too."""
 

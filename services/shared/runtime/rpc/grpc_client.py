@@ -23,9 +23,9 @@ from typing import Any, Final, NoReturn, Protocol, Self
 import grpc
 
 from services.shared.runtime.clock import monotonic_s, until_tick_s, wall_clock_step
-from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_options import connection_options
-from services.shared.runtime.rpc.status import transport_message
+lazy from services.shared.runtime.errors import ClockStepped, DependencyUnavailable
+lazy from services.shared.runtime.rpc.status import transport_message
 
 PING_MS: Final = 10_000
 """Idle time after which each side sends a ping, even without an open call."""
@@ -74,7 +74,7 @@ class TlsSettings(Protocol):
     def tls_enabled(self) -> bool: ...
 
     @property
-    def tls_files(self) -> tuple[Path, Path, Path]:
+    def tls_files(self) -> Sequence[Path]:
         """The files of the authorities, of the key and of the certificate."""
 
 
@@ -267,13 +267,6 @@ async def response_or_none[T](call: Awaitable[T]) -> T | None:
         return None
 
 
-class _ClockStepped(DependencyUnavailable):
-    """A stream must be read again from its start, although nothing has failed."""
-
-    def __init__(self, name: str) -> None:
-        super().__init__(name, "the clock of this host was stepped")
-
-
 @contextmanager
 def _expiring_when(timeout: asyncio.Timeout, is_due: Callable[[], bool]) -> Iterator[None]:
     """Let a timeout expire within a second after a condition has become true; a quiet stream wakes no reader."""
@@ -322,12 +315,12 @@ async def follow(
                     message = await anext(messages)
             yield message
             if is_stepped():
-                raise _ClockStepped(name)
+                raise ClockStepped(name)
     except StopAsyncIteration:
         raise DependencyUnavailable(name, "the service ended the stream") from None
     except TimeoutError:
         if is_stepped():
-            raise _ClockStepped(name) from None
+            raise ClockStepped(name) from None
         raise DependencyUnavailable(name, f"no message for {silence_s:g} s") from None
     except grpc.aio.AioRpcError as error:
         end_if_cancelled()
@@ -354,7 +347,7 @@ async def resubscribe[T](
                         await taking
                     first = False
                     pause_s = _FIRST_PAUSE_S
-        except _ClockStepped:
+        except ClockStepped:
             continue
         except DependencyUnavailable as error:
             problem = str(error)

@@ -19,11 +19,10 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader, MetricExporte
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
+from services.shared.runtime.config.common import METRICS_EXPORTERS, parse_graphite_url
 from services.shared.runtime.config.settings import (
-    METRICS_EXPORTERS,
     ServiceSettings,
     load_exporter,
-    parse_graphite_url,
 )
 from services.shared.runtime.process import await_free
 from services.shared.runtime.telemetry.graphite import Graphite

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final, TypedDict
 import grpc
 from opentelemetry.metrics import Meter, NoOpMeter, Observation
 
-from services.shared.runtime.config.settings import EXPORTERS, ServiceSettings, load_exporter
+from services.shared.runtime.config.common import EXPORTERS
+from services.shared.runtime.config.settings import ServiceSettings, load_exporter
 from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.service import ServiceFailed
 

@@ -8,8 +8,8 @@ from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.text import Line, plain
+from services.ctl.views.cluster_list import chosen_clusters, clusters_lines
 from services.ctl.views.findings import findings_lines
-from services.ctl.views.topology import chosen_clusters, clusters_lines
 
 NOW = datetime(2026, 1, 31, 12, tzinfo=UTC)
 

@@ -18,6 +18,7 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 
 from services.ctl.text import Line, plain
+from services.ctl.views.cluster_list import primaries_lines
 from services.ctl.views.findings import (
     blockers_lines,
     change_line,
@@ -31,7 +32,6 @@ from services.ctl.views.plan import loss_line, plan_lines, preflight_lines, woul
 from services.ctl.views.recoveries import recoveries_lines, recovery_lines, summary_lines
 from services.ctl.views.registry import standing_lines, why_held_back
 from services.ctl.views.status import NodeStatus, health_lines, nodes_lines
-from services.ctl.views.topology import primaries_lines
 from services.shared.advice.advice import by_hand
 from services.shared.advice.convert import advice_to_proto
 from services.shared.narration.plans import describe_plan

@@ -15,8 +15,8 @@ from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.findings import FindingKind
-from services.shared.topology.instance import Instance, endpoint_in, in_one_galera_cluster, responding
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.instance import Instance, in_one_galera_cluster, responding
+from services.shared.topology.key import InstanceKey, endpoint_in
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.server import GroupMemberState
 from services.shared.topology.snapshot import Cluster, TopologySnapshot

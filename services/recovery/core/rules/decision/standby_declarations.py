@@ -22,8 +22,8 @@ from services.recovery.core.rules.decision.standbys import find_roots
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.extra_transactions import Has, Same, Unknown, compare, newest_by_server, why_cannot_catch_up
 from services.shared.topology.drift import drift_text
-from services.shared.topology.instance import Instance, is_endpoint
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey, is_endpoint
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot

@@ -10,8 +10,9 @@ import pytest
 from pydantic import ValidationError
 from pydantic_settings import SettingsConfigDict
 
-from services.shared.runtime.config.configuration import InvalidSettings, read_settings
+from services.shared.runtime.config.configuration import read_settings
 from services.shared.runtime.config.settings import COMMAS, Duration, HostPort, ServiceSettings, load_settings
+from services.shared.runtime.config.sources import InvalidSettings
 from services.shared.runtime.config.values import (
     EXIT_CONFIG,
     is_loopback,
