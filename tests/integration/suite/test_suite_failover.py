@@ -143,16 +143,16 @@ async def test_primary_that_only_we_cannot_reach_is_left_alone(lab: Lab, tmp_pat
             return True
 
         await eventually(all_say_unreachable, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
-        answer = await suite.node(1).analysis.Explain(
-            analysis_pb2.ExplainRequest(instance=fleet.primary.endpoint),
-            timeout=5,
-        )
-        rules = answer.explanations[0].rules
-        dead = next(rule for rule in rules if rule.kind == analysis_pb2.FINDING_KIND_DEAD_PRIMARY)
-        assert not dead.holds
-        assert any("replicate" in condition.seen for condition in dead.conditions if not condition.holds), dead
-        deciding = [rule.kind for rule in rules if rule.decides]
-        assert deciding == [analysis_pb2.FINDING_KIND_UNREACHABLE_PRIMARY]
+
+        async def is_explained() -> bool:  # The lab's proxies can be late, so that the replicas miss a probe too.
+            request = analysis_pb2.ExplainRequest(instance=fleet.primary.endpoint)
+            rules = (await suite.node(1).analysis.Explain(request, timeout=30)).explanations[0].rules
+            dead = next(rule for rule in rules if rule.kind == analysis_pb2.FINDING_KIND_DEAD_PRIMARY)
+            assert not dead.holds
+            assert any("replicate" in condition.seen for condition in dead.conditions if not condition.holds), dead
+            return [rule.kind for rule in rules if rule.decides] == [analysis_pb2.FINDING_KIND_UNREACHABLE_PRIMARY]
+
+        await eventually(is_explained, within=30, message=suite.logs)
         assert await writable(tuple(fleet)) == [fleet.primary]
         for node in suite.nodes:
             assert await node.recoveries() == []

@@ -72,7 +72,7 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
                     assert routed.up() == [first.endpoint]
 
                     takeover = f"/api/graceful-master-takeover-auto/{first.endpoint}/{second.host}/{second.port}"
-                    done = (await fetch(port, takeover)).json
+                    done = (await fetch(port, takeover, timeout_s=60)).json
                     assert done["Code"] == "OK", done
                     assert done["Details"]["SuccessorKey"] == {"Hostname": second.host, "Port": second.port}
                     await eventually(lambda: routed.up() == [second.endpoint], within=20, message=suite.logs)

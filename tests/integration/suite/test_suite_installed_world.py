@@ -306,7 +306,13 @@ async def test_strict_writes_resume_while_dns_hangs_for_stock_servers(flavor: Fl
         await world.require(f"policy set {CLUSTER} --durability strict --reason test")
         await world.require(f"server rule set {preferred} prefer")
         await world.start_applications(["dc1"])
-        await await_health(world)
+
+        async def is_protected() -> bool:
+            await world.nodes[0].api.require_health()
+            word = "master" if primary.mariadb else "source"
+            return await primary.variable(f"rpl_semi_sync_{word}_enabled") == "1"
+
+        await eventually(is_protected, within=90)
         etc, variable = world.nodes[0].host.etc, "slave_net_timeout" if sibling.mariadb else "replica_net_timeout"
         net_timeout = await sibling.variable(variable)
         assert etc is not None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from datetime import timedelta
 from pathlib import Path
 
@@ -36,7 +37,8 @@ async def test_strict_failover_halfway_through_an_upgrade(
     async with cluster.suite as suite:
         await cluster.settle()
         done = await cluster.set("strict")
-        assert (done.code, "warning" in done.out) == (0, False), done.out + done.err
+        warnings = re.findall(r"warning: ([^:\n]*)", done.out)
+        assert (done.code, warnings) == (0, ["The price of strict"]), done.out + done.err
         await cluster.protected(p, new, old)
         await fail_receiver(old, p)
         await p.execute(
