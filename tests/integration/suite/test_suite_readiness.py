@@ -148,7 +148,7 @@ async def test_certificate_that_expires_tomorrow_is_not_healthy(lab: Lab, tmp_pa
     }
     settings = {f"PRIMACY_ALL_{name.upper()}": str(file) for name, file in files.items()}
     async with (
-        Suite(fleet, tmp_path, nodes=1, settings=settings, asynchronous=True) as suite,
+        Suite(fleet, tmp_path, nodes=1, settings=settings) as suite,
         open_channel(suite.node(1).node.endpoint(Service.RECOVERY), ServiceSettings(**files)) as channel,
     ):
 

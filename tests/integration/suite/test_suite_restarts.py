@@ -167,10 +167,14 @@ async def test_commits_resume_after_a_crash_of_all_servers_if_the_primary_starts
         await shop.until(shop.is_in_sync)
         await shop.commits()
         await shop.assert_nothing_lost()
-        reopenings = await shop.recoveries(pb.RECOVERY_KIND_RESTARTED_PRIMARY)
-        assert [recovery.state for recovery in reopenings] == [pb.Recovery.STATE_SUCCEEDED], list(
-            map(describe, reopenings)
-        )
+
+        async def was_reopened_once() -> bool:
+            reopenings = await shop.recoveries(pb.RECOVERY_KIND_RESTARTED_PRIMARY)
+            states = [recovery.state for recovery in reopenings]
+            assert states == [pb.Recovery.STATE_SUCCEEDED], list(map(describe, reopenings))
+            return True
+
+        await shop.until(was_reopened_once)
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
