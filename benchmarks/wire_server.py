@@ -89,6 +89,8 @@ async def main() -> None:
     fleet = WireFleet(told["instances"], recorder, told["cluster_size"], told["trees"])
     loop = asyncio.get_running_loop()
     with socket.create_server(("0.0.0.0", PORT), backlog=_BACKLOG) as listener:
+        # As in MySQL, and inherited by each connection. Otherwise answers to pipelined commands wait 40 ms for an ACK.
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         server = await loop.create_server(lambda: Session(fleet), sock=listener, backlog=_BACKLOG)
         print(json.dumps({"servers": len(fleet.servers)}), flush=True)
         while line := await loop.run_in_executor(None, sys.stdin.readline):
