@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Final
@@ -29,7 +30,7 @@ class _NotRead(Exception):
 
 
 class ClusterSchemas:
-    """The comparisons of one cluster. Servers are read one after another, so that a large schema takes one thread.
+    """The comparisons of one cluster. A large schema is read on one server after another, so that it takes one thread.
 
     Attributes:
         results: The last one of each server.
@@ -54,10 +55,11 @@ class ClusterSchemas:
             self.period_count = min(2 * self.period_count, _MAX_PERIODS)  # It may be too large for the time limit.
             self.results = {server.key: self._unread(server, error) for server in (primary, *replicas)}
             return
-        originals = _NO_OBJECTS
-        for replica in replicas:
+        originals, together = _NO_OBJECTS, replicas if self.period_count == 1 else ()
+        summaries = await asyncio.gather(*map(self._reader.read_schema_summary, together))
+        for number, replica in enumerate(replicas):
             try:
-                own = await self._summary(replica)
+                own = _as_summary(replica, summaries[number]) if together else await self._summary(replica)
                 buckets = own.find_differing_buckets(summary)
                 if unread := buckets - originals.buckets.keys():
                     further = await self._objects(primary, summary, unread)
@@ -92,9 +94,7 @@ class ClusterSchemas:
         return replace(last, gaps=(f"the schema ({error})",))
 
     async def _summary(self, server: Instance) -> SchemaSummary:
-        if not isinstance(result := await self._reader.read_schema_summary(server), SchemaSummary):
-            raise _not_read(server, result)
-        return result
+        return _as_summary(server, await self._reader.read_schema_summary(server))
 
     async def _objects(self, server: Instance, summary: SchemaSummary, buckets: Collection[int]) -> SchemaObjects:
         row_counts = {bucket: summary.row_counts.get(bucket, 0) for bucket in buckets}
@@ -102,6 +102,12 @@ class ClusterSchemas:
         if not isinstance(result, SchemaObjects):
             raise _not_read(server, result)
         return result
+
+
+def _as_summary(server: Instance, result: SchemaSummary | str | None) -> SchemaSummary:
+    if not isinstance(result, SchemaSummary):
+        raise _not_read(server, result)
+    return result
 
 
 def _not_read(server: Instance, error: str | None) -> _NotRead:

@@ -44,7 +44,7 @@ class OperatorQueries:
         self._threads = ThreadPoolExecutor(threads, thread_name_prefix="operator-query")
 
     async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> QueryResults:
-        """Run queries on a server; see `ports.QueryRunner.ask`."""
+        """Run queries on a server in one round trip; see `ports.QueryRunner.ask`."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, self._ask, key, dict(queries))
 
     def _ask(self, key: InstanceKey, queries: dict[str, str]) -> QueryResults:
@@ -59,15 +59,17 @@ class OperatorQueries:
     def _ask_over(self, connection: MysqlConnection, queries: dict[str, str]) -> QueryResults:
         rows = {}
         gaps: list[ReadingGap] = []
-        for name, sql in queries.items():
-            try:
-                if not connection.is_open:
-                    connection.open()
-                rows[name] = connection.query(sql)
-            except MysqlError as error:
-                gaps.append(describe_gap(name, error.number, error.problem, self._settings.user, mariadb=False))
-                if not connection.is_open:
-                    break  # The server hangs or is gone, so the other queries would fail, too.
+        try:
+            if not connection.is_open:
+                connection.open()
+            answers = connection.answer_each(*queries.values())
+        except MysqlError as error:
+            answers = [error]
+        for name, answer in zip(queries, answers, strict=False):  # The answers end where the server hangs or is gone.
+            if isinstance(answer, MysqlError):
+                gaps.append(describe_gap(name, answer.number, answer.problem, self._settings.user, mariadb=False))
+            else:
+                rows[name] = answer
         if any(error_kind(refused.error_number) is PrivilegeMissing for refused in gaps):
             connection.quit()  # A session keeps the global privileges that it had at its login.
         return QueryResults(rows, tuple(gaps))

@@ -7,11 +7,14 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
+import pytest
+
 from services.discovery.app import DiscoveryApp
 from services.discovery.core.model import StoredTopology
 from services.discovery.core.probes.profile import Profile
 from services.discovery.core.probes.schema import Definition, Kind, ObjectName, SchemaObjects, SchemaSummary
 from services.discovery.inspection import Inspector
+from services.discovery.schemas import ClusterSchemas
 from services.shared.topology.instance import Instance
 from tests.unit.discovery.fleets import REFUSED, instance
 from tests.unit.discovery.watched_fleet import (
@@ -32,6 +35,7 @@ class SlowSchemas:
     def __init__(self) -> None:
         self.incomplete = {A.key}
         self.read_count = 0
+        self.row_count = 55_000
 
     async def read(self, server: Instance) -> Profile:
         return Profile((8, 4), "", {}, frozenset(), True, {})
@@ -39,7 +43,7 @@ class SlowSchemas:
     async def read_schema_summary(self, server: Instance) -> SchemaSummary:
         self.read_count += 1
         await asyncio.sleep(7)
-        return SchemaSummary("", {0: int(server.key in self.incomplete)}, {0: 55_000}, {})
+        return SchemaSummary("", {0: int(server.key in self.incomplete)}, {0: self.row_count}, {})
 
     async def read_schema_objects(self, server: Instance, row_counts: Mapping[int, int]) -> SchemaObjects:
         objects = {} if server.key in self.incomplete else {ObjectName(Kind.PROCEDURE, "s", "refund"): Definition("")}
@@ -57,6 +61,18 @@ async def compared_fleet() -> AsyncIterator[tuple[DiscoveryApp, ScriptedProber, 
         schemas.read_count = 0
         yield app, prober, schemas
         running.cancel()
+
+
+@pytest.mark.parametrize(("row_count", "turn_count"), [(999, 2), (55_000, 3)])
+def test_replicas_are_read_together_unless_it_is_large(row_count: int, turn_count: int) -> None:
+    async def scenario() -> None:
+        reader, loop = SlowSchemas(), asyncio.get_running_loop()
+        reader.row_count, schemas, start_s = row_count, ClusterSchemas(reader, lambda _: ()), loop.time()
+        await schemas.compare(P, [A, B])
+        assert round((loop.time() - start_s) / 7) == turn_count
+        assert [bool(schemas.results[replica.key].gaps) for replica in (A, B)] == [True, False]
+
+    run_virtually(scenario())
 
 
 def test_it_is_not_read_again_for_a_replica_that_misses_probes() -> None:

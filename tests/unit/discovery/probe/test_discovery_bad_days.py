@@ -23,6 +23,7 @@ from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, SuspicionCause
+from tests.support.calls import counted_calls
 from tests.support.mysql_stand_in import mysql_stand_in
 from tests.unit.discovery.probe.test_discovery_probe import UUID, Server
 
@@ -247,6 +248,18 @@ async def test_idle_connection_that_ends_is_a_signal_with_its_cause(prober: Pymy
         assert signals == []
     await eventually(lambda: signals, within=10)
     assert signals == [(server.key, SuspicionCause.CONNECTION_CLOSED)]
+
+
+async def test_queries_share_a_round_trip_and_a_refused_one_leaves_the_others() -> None:
+    answers = Server()
+    answers.replaced |= {"SELECT 1": [{"x": "1"}], "SELECT 3": [{"x": "3"}]}
+    queries = OperatorQueries(CONNECTION, threads=1)
+    with mysql_stand_in(lambda sql: (1146, "no table") if sql == "SELECT 2" else answers(sql)) as server:
+        with counted_calls() as calls:
+            found = await queries.ask(server.key, {"a": "SELECT 1", "b": "SELECT 2", "c": "SELECT 3"})
+        await queries.close()
+    assert (list(found.rows), [gap.what for gap in found.gaps]) == (["a", "c"], ["b"])
+    assert calls["send_commands"] == 2, "one sets up the session"
 
 
 async def test_server_that_is_forgotten_while_an_operators_query_connects_ends_the_query() -> None:

@@ -2,33 +2,15 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable
 from dataclasses import replace
-from types import FrameType
 
 from services.shared.topology.instance import Instance
+from tests.support.calls import calls_of
 from tests.support.recovery.topologies import key, planned, primary, replica, uuid
 
 LONG = ",".join(
     f"{uuid(number)}:" + ":".join(f"{at}-{at + 3}" for at in range(1, 600, 10)) for number in range(100, 7100)
 )
-
-
-def calls_of(work: Callable[[], object]) -> int:
-    """Return how many functions of Python a piece of work calls: unlike its time, that is always the same."""
-    calls = 0
-
-    def count(_frame: FrameType, event: str, _argument: object) -> None:
-        nonlocal calls
-        calls += event == "call"
-
-    sys.setprofile(count)
-    try:
-        work()
-    finally:
-        sys.setprofile(None)
-    return calls
 
 
 def with_long_set(instance: Instance) -> Instance:
