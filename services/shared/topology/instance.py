@@ -9,6 +9,7 @@ import enum
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import Final
 
 from msgspec import field
@@ -249,8 +250,7 @@ class Instance(Value, frozen=True):
     @property
     def version_numbers(self) -> tuple[int, ...]:
         """The first two parts of the version as numbers; empty if they are not numbers."""
-        parts = self.version.split("-", 1)[0].split(".")[:2]
-        return tuple(map(int, parts)) if all(part.isdecimal() and len(part) < 10 for part in parts) else ()
+        return _parse_series(self.version)
 
     @property
     def steady(self) -> bool:
@@ -559,6 +559,12 @@ class Instance(Value, frozen=True):
     def omits_replicated_from_log(self) -> bool:
         """Whether `log_replica_updates` is known to be off, with or without a binary log."""
         return self.log_replica_updates is False
+
+
+@lru_cache(maxsize=256)  # Plans and checks compare the versions of many pairs of servers.
+def _parse_series(version: str) -> tuple[int, ...]:
+    parts = version.split("-", 1)[0].split(".")[:2]
+    return tuple(map(int, parts)) if all(part.isdecimal() and len(part) < 10 for part in parts) else ()
 
 
 def responding(servers: Iterable[Instance]) -> list[Instance]:

@@ -197,24 +197,20 @@ LONG_ENOUGH: Final = timedelta(hours=1)
 _SHORTEST: Final = timedelta(seconds=1)
 
 
-def _in_use(subject: Subject) -> bool:
-    states = (server.instance.semi_sync for server in subject.cluster.servers)
-    return any(state.source_enabled or state.replica_enabled for state in states)
-
-
 def _where_used(judge: Callable[[Subject], Verdict]) -> Callable[[Subject], Verdict]:
     """Return a rule that applies only to clusters with semi-synchronous replication; undecided if that is unknown."""
 
     def judged(subject: Subject) -> Verdict:
         if subject.gap("semi_sync"):
             return Undecided(subject.gap("semi_sync"))
-        return judge(subject) if _in_use(subject) else None
+        return judge(subject) if subject.cluster.uses_semi_sync else None
 
     return judged
 
 
 def _unused(subject: Subject) -> Verdict:
-    if not subject.is_primary or subject.instance.group is not None or _in_use(subject) or not _has_log_files(subject):
+    is_in_group = subject.instance.group is not None
+    if not subject.is_primary or is_in_group or subject.cluster.uses_semi_sync or not _has_log_files(subject):
         return None
     return Fault(
         "no server uses semi-sync, so a failover may lose the last writes",

@@ -6,10 +6,13 @@ An unknown value never passes a check: a rule that needs it returns `Undecided`.
 from __future__ import annotations
 
 import enum
+import re
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Self
+from functools import cached_property
+from typing import Final, Self
 
 from services.analysis.core.kinds import Claim, Severity
 from services.analysis.core.view import Check
@@ -20,6 +23,9 @@ from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.traits import Traits
+
+_TAG: Final = re.compile(r":[a-z_]", re.IGNORECASE)
+"""Matches the start of a tag in a GTID set: anything else after a colon is a number."""
 
 
 class Impact(enum.IntEnum):
@@ -81,9 +87,9 @@ class PreflightReading:
         return self.instance.key
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class ClusterReading:
-    """A cluster, as read for a preflight.
+    """A cluster, as read for a preflight. Rules run once for each server, so facts about all servers are derived here.
 
     Attributes:
         primary: Its primary; None = there is none, or more than one.
@@ -98,6 +104,45 @@ class ClusterReading:
     replication_user: str = ""
     may_degrade: bool = False
     log_retention: timedelta | None = None
+
+    @cached_property
+    def primary_reading(self) -> PreflightReading | None:
+        return next((server for server in self.servers if server.key == self.primary), None)
+
+    @cached_property
+    def instances(self) -> Sequence[Instance]:
+        return [server.instance for server in self.servers]
+
+    @cached_property
+    def peers(self) -> Peers:
+        return Peers(self.instances)
+
+    @cached_property
+    def replicas(self) -> Mapping[InstanceKey, Sequence[Instance]]:
+        """The replicas of each source, by endpoint."""
+        replicas = defaultdict[InstanceKey, list[Instance]](list)
+        for instance in self.instances:
+            for source in dict.fromkeys(instance.sources):
+                replicas[source].append(instance)
+        return dict(replicas)
+
+    @cached_property
+    def oldest_version(self) -> tuple[int, ...]:
+        """The lowest series of any flavor; empty if no version can be parsed."""
+        return min(filter(None, (instance.version_numbers for instance in self.instances)), default=())
+
+    @cached_property
+    def sites(self) -> Sequence[str]:
+        return sorted({instance.data_center for instance in self.instances} - {""})
+
+    @cached_property
+    def has_tagged_gtids(self) -> bool:
+        return any(map(_TAG.search, {instance.executed_gtid_set for instance in self.instances}))
+
+    @cached_property
+    def uses_semi_sync(self) -> bool:
+        states = (instance.semi_sync for instance in self.instances)
+        return any(state.source_enabled or state.replica_enabled for state in states)
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +199,7 @@ class Subject:
         return f"`primacy cluster enable-gtid {self.cluster.primary or self.instance.key}`"
 
     @classmethod
-    def of(cls, server: PreflightReading, cluster: ClusterReading, peers: Peers) -> Self:
+    def of(cls, server: PreflightReading, cluster: ClusterReading) -> Self:
         """Return the subject for a server that was read.
 
         Raises:
@@ -162,8 +207,8 @@ class Subject:
         """
         instance = server.instance
         assert instance.flavor is not None
-        flavor = next((other.instance.flavor for other in cluster.servers if other.key == cluster.primary), None)
-        readiness = readiness_of(instance, flavor=flavor, peers=peers)
+        primary = cluster.primary_reading
+        readiness = readiness_of(instance, flavor=primary.instance.flavor if primary else None, peers=cluster.peers)
         return cls(server, cluster, Dialect.for_server(instance.flavor, instance.version), readiness.reasons)
 
     @property
@@ -193,13 +238,12 @@ class Subject:
     @property
     def replicas(self) -> Sequence[Instance]:
         """Its replicas that could be read, by endpoint."""
-        readings = (server.instance for server in self.cluster.servers)
-        return [instance for instance in readings if self.server.key in instance.sources]
+        return self.cluster.replicas.get(self.server.key, ())
 
     @property
     def primary(self) -> PreflightReading | None:
         """The reading of the primary, or None."""
-        return next((server for server in self.cluster.servers if server.key == self.cluster.primary), None)
+        return self.cluster.primary_reading
 
     def variable(self, *names: str) -> tuple[str, str] | None:
         """Return the name and value of the first of these variables that the server has; None = none, or not read."""

@@ -12,7 +12,6 @@ from services.analysis.core.checks.model import ClusterReading, Fault, Impact, P
 from services.analysis.core.view import ClusterView
 from services.shared.mysql.option_file import is_permitted
 from services.shared.mysql.settable import SETTABLE
-from services.shared.replication.readiness import Peers
 from services.shared.topology.key import InstanceKey
 
 RULES: Final = tuple(problem for problem in CATALOGUE if problem.impact)
@@ -20,8 +19,7 @@ RULES: Final = tuple(problem for problem in CATALOGUE if problem.impact)
 
 def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
     """Return the report for a cluster: by impact, then by endpoint, then in the order of the catalogue."""
-    peers = Peers(server.instance for server in cluster.servers)
-    subjects = {server.key: Subject.of(server, cluster, peers) for server in cluster.servers}
+    subjects = {server.key: Subject.of(server, cluster) for server in cluster.servers}
     response = pb.PreflightResponse(
         read=map(str, subjects),
         unread=[str(key) for key in view.instances if key not in subjects],

@@ -5,7 +5,6 @@ Rules about accounts: those of primacy, and those that replicas use to connect t
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -101,7 +100,7 @@ def _versions(subject: Subject) -> Verdict:
     own = subject.instance.version_numbers
     if not own:
         return Undecided(f"its version {subject.instance.version!r} cannot be parsed")
-    others = [server.instance for server in subject.cluster.servers if server is not subject.server]
+    others = subject.cluster.instances if subject.cluster.oldest_version < own else ()
     older = [other for other in others if () < other.version_numbers < own and other.has_flavor_of(subject.instance)]
     if not older:
         return None
@@ -161,7 +160,7 @@ def _alone(subject: Subject) -> Verdict:
 
 
 def _site(subject: Subject) -> Verdict:
-    sites = sorted({server.instance.data_center for server in subject.cluster.servers} - {""})
+    sites = subject.cluster.sites
     misspelt = why_site_is_misspelt(subject.instance.data_center, sites)
     if (subject.instance.data_center and not misspelt) or not sites:
         return None
@@ -215,10 +214,6 @@ IDENTITY_RULES: Final = (
 )
 
 
-_TAG: Final = re.compile(r":[a-z_]", re.IGNORECASE)
-"""Matches the start of a tag in a GTID set: anything else after a colon is a number."""
-
-
 def _of_probes(server: PreflightReading) -> Account:
     return server.probes
 
@@ -261,9 +256,7 @@ def _command_grants(subject: Subject) -> Verdict:
 
 def _tag_grant(subject: Subject) -> Verdict:
     """Since MySQL 8.3, the injection of transactions with tagged GTIDs requires its own privilege."""
-    if not any(_TAG.search(server.instance.executed_gtid_set) for server in subject.cluster.servers):
-        return None
-    return _grants(_of_recoveries, [Task.INJECT_TAGGED])(subject)
+    return _grants(_of_recoveries, [Task.INJECT_TAGGED])(subject) if subject.cluster.has_tagged_gtids else None
 
 
 def _ungranted(

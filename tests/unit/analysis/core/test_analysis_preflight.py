@@ -24,6 +24,7 @@ from services.shared.topology.reading import Reading, ReadingGap
 from services.shared.topology.server import Flavor, SemiSync, ServerSettings
 from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.snapshot import Cluster
+from tests.support.calls import calls_of
 
 NOW: Final = datetime(2026, 1, 31, tzinfo=UTC)
 READ: Final = Reading(last_checked_time=NOW, last_seen_time=NOW, last_check_valid=True)
@@ -842,3 +843,17 @@ def test_instrument_for_metadata_locks_is_required_on_mysql_5_7() -> None:
     report = looked_at(MY, {P: on_5_7(**off), R1: on_5_7(**on), R2: on_5_7()})
     assert said(report, "lock-instrument") == [("p", WARNING, ())]
     assert [check.instance for check in report.undecided if check.check == "lock-instrument"] == [str(R2)]
+
+
+@pytest.mark.parametrize("flavor", [Flavor.MYSQL, Flavor.MARIADB])
+def test_work_is_in_proportion_to_the_servers(flavor: Flavor) -> None:
+    def count_calls(replica_count: int) -> int:
+        model = server(R1, flavor)
+        instances = (
+            replace(model.instance, key=InstanceKey(f"r{number}", 3306), server_id=number, server_uuid=f"uuid-{number}")
+            for number in range(2, replica_count + 2)
+        )
+        servers = (*(replace(model, instance=instance) for instance in instances), server(P, flavor))
+        return calls_of(lambda: report_of(ClusterReading(P, servers, "repl")))
+
+    assert count_calls(60) < 3.1 * count_calls(20)
