@@ -56,6 +56,7 @@ from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.value import altered
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +149,7 @@ def _complete(file: SnapshotFile, window: timedelta, taken: datetime) -> Topolog
     instances = read.instances
     depths = _Depths(instances, read)
     completed = {
-        key: replace(
+        key: altered(
             instance,
             co_primary=instance.co_primary
             if file.says(key, "co_primary")

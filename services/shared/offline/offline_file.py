@@ -32,6 +32,7 @@ from services.shared.runtime.config import values
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.value import altered
 
 SETTINGS: Final = "settings"
 MEMORY: Final = "memory"
@@ -137,7 +138,7 @@ def complete_readings(file: SnapshotFile, window: timedelta, taken: datetime) ->
         written = file.says(key, "reading", "last_check_valid")
         known = _known(instance)
         before = known or ((timeless or written) and not any(_times(instance.reading)))
-        completed[key] = replace(instance, reading=_complete(instance.reading, window, taken, written, before))
+        completed[key] = altered(instance, reading=_complete(instance.reading, window, taken, written, before))
     return replace(file.snapshot, instances=completed)
 
 
@@ -145,7 +146,7 @@ def _complete(reading: Reading, window: timedelta, taken: datetime, written: boo
     valid = reading.is_current if written else reading.valid_within(window)
     if valid:
         checked = reading.last_checked_time or reading.last_seen_time or taken
-        return replace(
+        return altered(
             reading,
             last_check_valid=True,
             last_checked_time=checked,
@@ -153,16 +154,16 @@ def _complete(reading: Reading, window: timedelta, taken: datetime, written: boo
         )
     if reading.last_seen_time is not None:
         contradicted = written and reading.valid_within(window)
-        return _failed(reading) if contradicted else replace(reading, last_check_valid=False)
+        return _failed(reading) if contradicted else altered(reading, last_check_valid=False)
     checked = reading.last_checked_time or reading.last_attempted_check_time or taken
     seen = checked - _EARLIER if before else None
-    return replace(reading, last_check_valid=False, last_checked_time=checked, last_seen_time=seen)
+    return altered(reading, last_check_valid=False, last_checked_time=checked, last_seen_time=seen)
 
 
 def _failed(reading: Reading) -> Reading:
     """Return a reading with good times as one that failed right after its last success."""
     assert reading.last_seen_time is not None
-    return replace(reading, last_check_valid=False, last_checked_time=reading.last_seen_time + _EARLIER)
+    return altered(reading, last_check_valid=False, last_checked_time=reading.last_seen_time + _EARLIER)
 
 
 def _known(instance: Instance) -> bool:

@@ -12,6 +12,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cache
 from typing import Any, Final
 
 from google.protobuf import json_format
@@ -19,11 +20,13 @@ from google.protobuf.message import Message
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.mysql.dialect import flavor_of
+from services.shared.offline.plain_json import parse_dict
 from services.shared.topology.convert import flavor_from_proto, flavor_to_proto, key_from_proto, snapshot_from_proto
 from services.shared.topology.gtid import GtidSet
 from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.value import altered
 
 Path = tuple[str | int, ...]
 """Path of a value: names of members, and indexes in lists."""
@@ -147,6 +150,7 @@ def _says(value: Any, *names: str) -> bool:
     return value is not None
 
 
+@cache
 def _in_camel_case(name: str) -> str:
     return re.sub("_([a-z])", lambda letter: letter[1].upper(), name)
 
@@ -154,7 +158,7 @@ def _in_camel_case(name: str) -> str:
 def _without_dead_ends(snapshot: TopologySnapshot) -> TopologySnapshot:
     """Remove channels without a source: such an instance does not replicate."""
     instances = {
-        key: replace(instance, channels=tuple(channel for channel in instance.channels if channel.names_source))
+        key: altered(instance, channels=tuple(channel for channel in instance.channels if channel.names_source))
         for key, instance in snapshot.instances.items()
     }
     return replace(snapshot, instances=instances)
@@ -183,7 +187,7 @@ def _message[MessageT: Message](value: Any, kind: type[MessageT], path: Path) ->
     if not isinstance(value, dict):
         raise SnapshotFileError(path, "expected an object {…}")
     try:
-        return json_format.ParseDict(value, kind())
+        return parse_dict(value, kind)
     except (json_format.ParseError, TypeError, AttributeError, ValueError, OverflowError) as error:
         raise SnapshotFileError(path, " ".join(str(error).split()).rstrip(".")) from None
 
