@@ -63,7 +63,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext, group_servers_to_read
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.changes.server_changes import find_transactions_to_inject
-from services.recovery.core.procedures.engine.dry_run import plan
+from services.recovery.core.procedures.engine.dry_run import plan, plan_in_stages
 from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.core.procedures.rebuild import needs_backup
 from services.recovery.core.procedures.reconcile import must_reconcile_before_copy
@@ -89,6 +89,7 @@ from services.shared.runtime.errors import (
     InstanceUnknown,
     RecoveryUnknown,
 )
+from services.shared.runtime.pacing import finish_paced
 from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -566,7 +567,7 @@ class Requests:
             situation = situation.with_options(choose_successor=True)
             if situation.kind.attaches:
                 return await self._plan_attachment(situation, target)
-            return self._dry_run(situation)
+            return await self._paced_dry_run(situation)
 
         return await self._node.confirmed(self._instance(failed).cluster_id, dry_run, _is_refused)
 
@@ -641,12 +642,15 @@ class Requests:
     def _dry_run(self, situation: Situation) -> Plan:
         return self._policies.refused_in(plan(situation))
 
+    async def _paced_dry_run(self, situation: Situation) -> Plan:
+        return self._policies.refused_in(await finish_paced(plan_in_stages(situation)))
+
     async def _confirmed_dry_run(self, situation: Situation) -> tuple[Situation, Plan]:
         """Return a dry run and the readings it used. A refused plan is made again after full probes of the servers."""
-        if (planned := self._dry_run(situation)).refusal is None:
+        if (planned := await self._paced_dry_run(situation)).refusal is None:
             return situation, planned
         situation = await self._node.read_again(situation)
-        return situation, self._dry_run(situation)
+        return situation, await self._paced_dry_run(situation)
 
     async def _refresh(self, known: Instance, snapshot: TopologySnapshot | None = None) -> Situation:
         """Read the server `known` and the servers around it again, and return the input for planning its recovery."""

@@ -1,14 +1,15 @@
 """Keeps a recent failover dry run of each cluster, and estimates how long its promotion candidate would apply.
 
 A failover dry run takes milliseconds, so dry runs have a CPU budget, and pause during failovers and first publications.
-A cluster is not `FailoverReady` while it waits for its dry run.
+A cluster is not `FailoverReady` while it waits for its dry run. That of a large cluster takes several turns, so that
+it does not block the event loop.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -32,6 +33,8 @@ log = logging.getLogger(__name__)
 _INTERVAL_S, _INTERVAL_S_PER_SERVER = 5.0, 0.18
 """The minimum interval between dry runs while only positions change: for a small fleet, and for a large one."""
 _MIN_VALID_S: Final = 150.0
+_WORK_PER_TURN: Final = 600
+"""The stages of a dry run in one turn, times the servers of its cluster. A usual dry run has about ten stages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +52,14 @@ class CachedDryRun:
     summary: pb.Rehearsal | None
 
 
+@dataclass(frozen=True, slots=True)
+class _Begun:
+    """The remaining stages of a dry run, with the version of the cluster that it is about."""
+
+    version: tuple[int, int]
+    stages: Generator[None, None, DryRun]
+
+
 class DryRuns:
     """The last failover dry run of each cluster. `count` is the number of dry runs so far."""
 
@@ -56,8 +67,8 @@ class DryRuns:
         self._app, self._state, self._must_wait = app, app.node.state, must_wait
         self.count = 0
         self.budget = Budget(thread_cpu_s)
-        self.awaiting: dict[str, None] = {}
-        """Clusters that wait for a dry run, longest first."""
+        self.awaiting: dict[str, _Begun | None] = {}
+        """Clusters that wait for a dry run or for its next turn, longest first."""
         self._cached: dict[str, CachedDryRun] = {}
         self._speeds: dict[str, ApplierSpeed] = {}
         """The apply rate in each cluster whose promotion candidate lags."""
@@ -87,25 +98,30 @@ class DryRuns:
         replicas = topology.direct_replicas(primary.key)
         subject = policy, primary.key, {replica.key for replica in replicas if not replica.reading.has_failed}
         is_valid = age_s < max(3 * interval_s, _MIN_VALID_S)
-        reserve_s = BURST_S / 2 if is_valid else 0  # Clusters that have changed come first.
+        begun = self.awaiting.get(cluster_id)
+        reserve_s = BURST_S / 2 if is_valid and not begun else 0  # Clusters that have changed come first.
         if self.budget.has_more_than(reserve_s) and not self._must_wait():
-            self.count += 1
-            earlier = last.dry_run if last and last.version == version else None
-            with self.budget.charged():
-                dry_run = self._run(cluster_id, primary, earlier)
-                summary = rehearsal_to_proto(dry_run.plan) if dry_run.plan else None
+            if begun is None or begun.version != version:
+                self.count += 1
+                earlier = last.dry_run if last and last.version == version else None
+                begun = _Begun(version, self._run(cluster_id, primary, earlier))
             self.awaiting.pop(cluster_id, None)
-            self._cached[cluster_id] = CachedDryRun(version, subject, now_s, dry_run, summary)
-            return self._cached[cluster_id]
+            with self.budget.charged():
+                dry_run = _take_turn(begun, len(topology.members(cluster_id)))
+                summary = rehearsal_to_proto(dry_run.plan) if dry_run and dry_run.plan else None
+            if dry_run is not None:
+                self._cached[cluster_id] = CachedDryRun(version, subject, now_s, dry_run, summary)
+                return self._cached[cluster_id]
+            self.awaiting[cluster_id] = begun
         if is_valid:
             return last
-        self.awaiting[cluster_id] = None
+        self.awaiting.setdefault(cluster_id)
         return replace(last, summary=None) if last and last.dry_run.refusal and last.subject == subject else None
 
-    def _run(self, cluster_id: str, primary: Instance, earlier: DryRun | None) -> DryRun:
+    def _run(self, cluster_id: str, primary: Instance, earlier: DryRun | None) -> Generator[None, None, DryRun]:
         try:
             situation = self._app.node.situation(primary.key, automatic=True)
-            return readiness.dry_run_failover(situation, earlier)
+            return (yield from readiness.dry_run_failover(situation, earlier))
         except Exception as error:  # The data of one cluster must not end the verdict on the others.
             log.exception("recovery.no_dry_run", extra={"cluster": cluster_id})
             evidence = f"the dry run of a failover ended with an internal error: {type(error).__name__}"
@@ -139,3 +155,14 @@ class DryRuns:
             health.rehearsal.successor_lag.FromTimedelta(get_applier_lag(*lagging))
             if estimate is not None:
                 health.rehearsal.apply_duration.FromTimedelta(estimate)
+
+
+def _take_turn(begun: _Begun, server_count: int) -> DryRun | None:
+    """Continue a dry run, and return its result if it ends in this turn."""
+    try:
+        for _ in range(1 + _WORK_PER_TURN // (1 + server_count)):
+            next(begun.stages)
+    except StopIteration as end:
+        dry_run: DryRun = end.value
+        return dry_run
+    return None

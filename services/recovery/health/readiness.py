@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from copy import copy, deepcopy
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -25,10 +25,10 @@ from services.recovery.core.procedures.candidates.outcome import ReplicaSet
 from services.recovery.core.procedures.candidates.worst_case import (
     Weakness,
     WeaknessKind,
-    find_weaknesses,
     level_positions,
+    search_weaknesses,
 )
-from services.recovery.core.procedures.engine.dry_run import plan
+from services.recovery.core.procedures.engine.dry_run import plan_in_stages
 from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.core.procedures.safety.other_groups import END_OTHER_GROUP, OtherGroup
 from services.recovery.core.procedures.safety.startup_options import is_ended_by_restart
@@ -118,8 +118,10 @@ class DryRun:
     worst: WorstCases | None = None
 
 
-def dry_run_failover(situation: Situation, earlier: DryRun | None = None) -> DryRun:
+def dry_run_failover(situation: Situation, earlier: DryRun | None = None) -> Generator[None, None, DryRun]:
     """Run the automatic failover of a primary against a model of the servers, and examine its worst cases.
+
+    It yields between its stages. The time of each is in proportion to the number of servers.
 
     Args:
         earlier: The last dry run, if only times and positions have changed since.
@@ -133,13 +135,13 @@ def dry_run_failover(situation: Situation, earlier: DryRun | None = None) -> Dry
     now = reading.last_seen_time if situation.primary.responds and reading.last_seen_time else situation.now
     situation = replace(situation, kind=choose_kind_if_dead(situation), now=now, automatic=True)
 
-    crash = plan(situation)
+    crash = yield from plan_in_stages(situation)
     if crash.successor is None:
         evidence = f"a failover would be refused, because {why_refused(crash)}"
         return DryRun(
             None, report_not_ready("failover-refused", evidence, advise_refused_dry_run(situation, crash), primary)
         )
-    worst = _examine_worst_cases(situation, crash, earlier.worst if earlier else None)
+    worst = yield from _examine_worst_cases(situation, crash, earlier.worst if earlier else None)
     loss = crash.loss
     # The plan covers only the present positions. If a worst case loses a write, a loss is not ruled out.
     for weakness in worst.weaknesses if loss.state is LossState.PROVEN_NONE else ():
@@ -148,7 +150,9 @@ def dry_run_failover(situation: Situation, earlier: DryRun | None = None) -> Dry
     return DryRun(replace(crash, steps=(), loss=loss), worst.silence, worst)  # Thousands of results are kept.
 
 
-def _examine_worst_cases(situation: Situation, crash: Plan, earlier: WorstCases | None) -> WorstCases:
+def _examine_worst_cases(
+    situation: Situation, crash: Plan, earlier: WorstCases | None
+) -> Generator[None, None, WorstCases]:
     replica_set = ReplicaSet.of(situation)
     inputs = (
         (crash.successor, crash.lost_replicas, crash.loss.state, replica_set.failed.semi_sync.clients),
@@ -160,14 +164,19 @@ def _examine_worst_cases(situation: Situation, crash: Plan, earlier: WorstCases 
     )
     if earlier is not None and earlier.inputs == inputs:
         return earlier
-    weak_points = find_weaknesses(replica_set) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
-    return WorstCases(inputs, weak_points, _check_hung_primary(situation))
+    weaknesses = []
+    for weakness in search_weaknesses(replica_set) if situation.kind is RecoveryKind.DEAD_PRIMARY else ():
+        if weakness is None:
+            yield
+        else:
+            weaknesses.append(weakness)
+    return WorstCases(inputs, weaknesses, (yield from _check_hung_primary(situation)))
 
 
-def _check_hung_primary(situation: Situation) -> Condition | None:
+def _check_hung_primary(situation: Situation) -> Generator[None, None, Condition | None]:
     if situation.policy.loss_rule is LossRule.AVAILABILITY_FIRST:  # It differs from a crash only in the loss.
         return None
-    silence = plan(situation, until_writable=True, hangs=True)
+    silence = yield from plan_in_stages(situation, until_writable=True, hangs=True)
     if silence.successor is not None:
         return None
     evidence = f"a primary that hangs or is cut off would not be replaced, because {why_refused(silence)}"

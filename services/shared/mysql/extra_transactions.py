@@ -67,19 +67,25 @@ def logged_alone(server: Instance, others: Sequence[Instance]) -> str:
     A position has only the newest transaction of each domain. As soon as a server has applied a newer one of its
     source, its position no longer shows what it logged before; the state of its binary log still does.
     """
-    known_of = [_newest_known(other) for other in others]
     logged, other_ids = _newest_known(server), {other.server_id for other in others}
     last_writers = dict(newest_by_server(server.executed_gtid_set).keys()) if logged else {}
-    pieces = []
-    for (domain, writer), last in logged.items():
-        known = max(
-            (sequences[domain, writer] for sequences in known_of if (domain, writer) in sequences), default=None
-        )
-        is_earlier = writer not in other_ids and last_writers.get(domain, writer) != writer
-        # A server that has nothing of this writer may have been made from a backup, which keeps no such state.
-        if (writer == server.server_id or is_earlier) and known is not None and last > known:
-            pieces.append(f"{domain}-{writer}-{known + 1}-{last}")
-    return ",".join(pieces)
+    alone = {
+        (domain, writer): last
+        for (domain, writer), last in logged.items()
+        if writer == server.server_id or (writer not in other_ids and last_writers.get(domain, writer) != writer)
+    }
+    known: dict[_Origin, int] = {}
+    for other in others:
+        if not alone:
+            break
+        known |= {origin: max(last, known.get(origin, 0)) for origin, last in _newest_known(other).items()}
+        alone = {origin: last for origin, last in alone.items() if last > known.get(origin, -1)}
+    # A server that has nothing of a writer may have been made from a backup, which keeps no such state.
+    return ",".join(
+        f"{domain}-{writer}-{known[domain, writer] + 1}-{last}"
+        for (domain, writer), last in alone.items()
+        if (domain, writer) in known
+    )
 
 
 def applied_position(server: Instance) -> str:

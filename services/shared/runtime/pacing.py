@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Generator, Iterable
 from typing import Final
 
 from services.shared.runtime.clock import monotonic_s
@@ -21,3 +21,15 @@ async def paced[T](items: Iterable[T]) -> AsyncIterator[T]:
         if monotonic_s() >= due_s:
             await asyncio.sleep(_PAUSE_S)
             due_s = monotonic_s() + SLICE_S
+
+
+async def finish_paced[T](stages: Generator[None, None, T]) -> T:
+    """Return the result of a generator, and let other tasks run where it yields."""
+    results = []
+
+    def run() -> Generator[None]:
+        results.append((yield from stages))
+
+    async for _ in paced(run()):
+        pass
+    return results[0]

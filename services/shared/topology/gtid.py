@@ -223,7 +223,7 @@ class _GtidMap[Key: (str, int, tuple[str, str])](GtidSet):
     @property
     def _is_long(self) -> bool:
         members = self._members
-        return len(members) > _MANY or any(len(member) > _MANY for member in members.values())
+        return len(members) > _MANY or max(map(len, members.values()), default=0) > _MANY
 
     def _union(self, other: Self) -> Self:
         """Return the transactions that are in either set."""

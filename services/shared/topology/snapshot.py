@@ -74,11 +74,11 @@ class TopologySnapshot:
 
     def direct_replicas(self, source: InstanceKey) -> tuple[Instance, ...]:
         """Return the instances that are configured to replicate from `source`, by endpoint, running or not."""
-        return tuple(self.instances[key] for key in sorted(self._replicas.get(source, ())))
+        return tuple(map(self.instances.__getitem__, self._replicas.get(source, ())))
 
     def members(self, cluster_id: str) -> tuple[Instance, ...]:
         """Return the instances of a cluster, by endpoint."""
-        return tuple(self.instances[key] for key in sorted(self._members.get(cluster_id, ())))
+        return tuple(map(self.instances.__getitem__, self._members.get(cluster_id, ())))
 
     def scope_argument(self, cluster_id: str) -> str:
         """Return how `primacy policy set` names a cluster."""
@@ -128,8 +128,8 @@ class TopologySnapshot:
         return snapshot
 
 
-Index = Mapping[object, frozenset[InstanceKey]]
-"""Keys of instances by a property that several of them may have."""
+Index = Mapping[object, tuple[InstanceKey, ...]]
+"""Keys of instances by a property that several of them may have. They are sorted here, and not at each lookup."""
 
 _FEW: Final = 10
 _LARGE: Final = 100
@@ -147,7 +147,7 @@ def _index(name: str, instances: Iterable[Instance]) -> Index:
     for instance in instances:
         for place in places(instance):
             keys_by_place[place].add(instance.key)
-    return {place: frozenset(keys) for place, keys in keys_by_place.items()}
+    return {place: tuple(sorted(keys)) for place, keys in keys_by_place.items()}
 
 
 def _moved(name: str, index: Index, changes: Iterable[tuple[Instance | None, Instance | None]]) -> Index:
@@ -155,17 +155,20 @@ def _moved(name: str, index: Index, changes: Iterable[tuple[Instance | None, Ins
 
     Rebuilding it takes 25 ms at 10,000 instances, and while many clusters fail, there are dozens of changes a second.
     """
-    places, moved = _PLACES[name], dict[object, frozenset[InstanceKey]]()
+    places, moved = _PLACES[name], dict[object, set[InstanceKey]]()
     for before, after in changes:
         left = () if before is None else tuple(places(before))
         taken = () if after is None else tuple(places(after))
         if left == taken:
             continue
+        moved |= {place: set(index.get(place, ())) for place in (*left, *taken) if place not in moved}
         if before is not None:
-            moved |= {place: moved.get(place, index.get(place, frozenset())) - {before.key} for place in left}
+            for place in left:
+                moved[place].discard(before.key)
         if after is not None:
-            moved |= {place: moved.get(place, index.get(place, frozenset())) | {after.key} for place in taken}
-    return {**index, **moved} if moved else index
+            for place in taken:
+                moved[place].add(after.key)
+    return {**index, **{place: tuple(sorted(keys)) for place, keys in moved.items()}} if moved else index
 
 
 class SnapshotChanges:

@@ -325,7 +325,7 @@ class Recovery:
         assigned_sources = (
             step.source
             for step in reversed(self.steps)
-            if step.kind in (StepKind.PROMOTE, StepKind.REPOINT) and step.instance == replica
+            if step.instance == replica and step.kind in (StepKind.PROMOTE, StepKind.REPOINT)
         )
         return next(filter(None, (*planned_sources, *assigned_sources)), self.successor)
 

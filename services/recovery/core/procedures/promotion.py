@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from itertools import chain, islice
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.cluster.situation import Situation
@@ -201,7 +202,7 @@ def _add_event_operations(promote: Step, successor: Instance, old_primary: Insta
 
 def _limit_wait_count(run: Run, wait: SetSemiSync) -> SetSemiSync:
     """Return the wait with its replica count lowered to the replicas that will acknowledge, but at least 1."""
-    return altered(wait, replica_count=max(1, min(wait.replica_count or 1, _count_acknowledgers(run))))
+    return altered(wait, replica_count=max(1, _count_acknowledgers(run, wait.replica_count or 1)))
 
 
 def enable_wait_before_publication(run: Run) -> Procedure[None]:
@@ -254,7 +255,7 @@ def enlist_own_replicas(run: Run) -> Procedure[bool]:
     needed_count = sum(
         wait.replica_count or 1 for wait in plan_semi_sync_before_writes(situation, successor) if wait.source
     )
-    for replica in list_own_replicas(run) if _count_acknowledgers(run) < needed_count else ():
+    for replica in list_own_replicas(run) if not _has_acknowledgers(run, needed_count) else ():
         can_acknowledge = replica.replicating and replica.semi_sync.replica_enabled is False
         if (
             can_acknowledge
@@ -276,7 +277,7 @@ def enlist_own_replicas(run: Run) -> Procedure[bool]:
 def require_acknowledgers(run: Run) -> None:
     """Abort if no commit could complete on the chosen replica under strict durability."""
     if plan_semi_sync_before_writes(run.situation(), run.successor) and not (
-        run.policy.may_degrade or _count_acknowledgers(run)
+        run.policy.may_degrade or _has_acknowledgers(run)
     ):
         problem = f"no replica would acknowledge the commits of {run.successor.key}, and durability is strict"
         raise Abort(problem, PlanRefusal.VETO)
@@ -393,11 +394,8 @@ def list_awaited_repoints(run: Run, promote: Step) -> list[Step]:
     followers = list_direct_followers(run) if enables_wait else []
     if any(server.uses_file_position(run.recovery.failed) for server in (run.successor, *run.servers(followers))):
         return []
-    return [
-        _repoint_follower_step(run, key)
-        for key in followers
-        if will_acknowledge(run, key) and not _needs_relay_log(run, key)
-    ]
+    steps = {key: _repoint_follower_step(run, key) for key in followers}
+    return [step for key, step in steps.items() if _enlists(step, run.server(key)) and not _needs_relay_log(run, key)]
 
 
 def complete_promotion(run: Run, promote_result: StepResult | None) -> Procedure[timedelta | None]:
@@ -430,7 +428,7 @@ def complete_promotion(run: Run, promote_result: StepResult | None) -> Procedure
     if not run.is_done(StepKind.PUBLISH):
         yield from enable_wait_before_publication(run)
         publish = Step(0, StepKind.PUBLISH, successor)
-        if run.announced and _count_acknowledgers(run):  # See `list_awaited_repoints`.
+        if run.announced and _has_acknowledgers(run):  # See `list_awaited_repoints`.
             parallel_steps = [publish, *parallel_steps]
         else:
             repoints = [_repoint_follower_step(run, key) for key in first_followers if not _needs_relay_log(run, key)]
@@ -442,7 +440,7 @@ def complete_promotion(run: Run, promote_result: StepResult | None) -> Procedure
     )
     yield from _repoint_followers(run, last_followers)
     # A re-point may have failed.
-    if _count_acknowledgers(run) < get_promotion_wait_count(run) and (yield from enlist_own_replicas(run)):
+    if not _has_acknowledgers(run, get_promotion_wait_count(run)) and (yield from enlist_own_replicas(run)):
         yield from _release_waiting_commits(run)
     yield from _degrade_if_alone(run)
 
@@ -503,18 +501,14 @@ def _start_partner_channel(run: Run, promote_result: StepResult | None) -> Proce
 
 def _release_waiting_commits(run: Run) -> Procedure[None]:
     """Complete the commits that a replica had received before it began to acknowledge."""
-    if not run.cluster.is_closed and _count_acknowledgers(run) >= get_promotion_wait_count(run):
+    if not run.cluster.is_closed and _has_acknowledgers(run, get_promotion_wait_count(run)):
         yield from execute(release_commits_step(run.successor))
 
 
 def _degrade_if_alone(run: Run) -> Procedure[None]:
     """End the wait of a published primary if no replica will acknowledge its commits, and policy allows that."""
     is_degraded = any(step.state is StepState.DONE and step.get_operations(Degrade) for step in run.recovery.steps)
-    if (
-        may_degrade(run.situation())
-        and get_promotion_wait_count(run)
-        and not (is_degraded or _count_acknowledgers(run))
-    ):
+    if may_degrade(run.situation()) and get_promotion_wait_count(run) and not (is_degraded or _has_acknowledgers(run)):
         yield from execute(make_step(run.successor, StepKind.SEMI_SYNC, [Degrade()]))
 
 
@@ -642,10 +636,9 @@ def _needs_commit_time_match(run: Run, replica: Instance) -> bool:
 
 def _build_repoint_command(run: Run, key: InstanceKey, promoted_primary: Instance) -> RepointCommand:
     """Return the re-point of a replica. If commits wait for that replica, the command also waits for its backlog."""
-    step = _repoint_follower_step(run, key)
-    if step.source is not None or not (get_promotion_wait_count(run) and will_acknowledge(run, key)):
+    step, replica = _repoint_follower_step(run, key), run.server(key)
+    if step.source is not None or not (get_promotion_wait_count(run) and _enlists(step, replica)):
         return RepointCommand(step)
-    replica = run.server(key)
     # On MariaDB, a re-point always deletes the relay log.
     kept_gtids = (
         replica.executed_gtids
@@ -717,15 +710,15 @@ def _plan_remaining_steps(run: Run, promote_result: StepResult | None) -> Iterat
             yield unstarted
 
     # The new primary waits for acknowledgements as the old one did, unless its commits would hang.
-    old_wait, acknowledger_count = recovery.semi_sync_source, _count_acknowledgers(run)
+    old_wait = recovery.semi_sync_source
     if durability := get_enforced_durability(run.situation()):
         settings = choose_semi_sync(run.situation(), successor, successor)
-        if settings and settings.source and acknowledger_count and not durability.is_strict:
+        if settings and settings.source and not durability.is_strict and _has_acknowledgers(run):
             yield make_step(successor, StepKind.SEMI_SYNC, (_limit_wait_count(run, settings),))
-    elif protection := inherit_wait_operations(old_wait, promote.apply(successor), acknowledger_count):
+    elif protection := inherit_wait_operations(old_wait, promote.apply(successor), count := _count_acknowledgers(run)):
         yield make_step(successor, StepKind.SEMI_SYNC, protection)
     elif old_wait is not None:
-        outcome = f"it waits for no replica: {why_cannot_enable_wait(old_wait, successor, acknowledger_count)}"
+        outcome = f"it waits for no replica: {why_cannot_enable_wait(old_wait, successor, count)}"
         run.record(
             Step(0, StepKind.SEMI_SYNC, successor.key, state=StepState.SKIPPED, start_time=run.now, outcome=outcome)
         )
@@ -755,9 +748,12 @@ def get_promotion_wait_count(run: Run) -> int:
 
 def will_acknowledge(run: Run, follower: InstanceKey) -> bool:
     """Return whether a server acknowledges the commits of the new primary once it is re-pointed."""
-    step = _repoint_follower_step(run, follower)
-    is_enabled = step.apply(run.server(follower)).semi_sync.replica_enabled
-    return bool(is_enabled) and Threads.IO in find_started_threads(step.operations)
+    return _enlists(_repoint_follower_step(run, follower), run.server(follower))
+
+
+def _enlists(repoint: Step, follower: Instance) -> bool:
+    is_enabled = repoint.apply(follower).semi_sync.replica_enabled
+    return bool(is_enabled) and Threads.IO in find_started_threads(repoint.operations)
 
 
 def list_own_replicas(run: Run) -> list[Instance]:
@@ -768,7 +764,14 @@ def list_own_replicas(run: Run) -> list[Instance]:
     return [replica for replica in replicas if replica.key not in planned_keys and replica.responds]
 
 
-def _count_acknowledgers(run: Run) -> int:
-    """Return how many replicas will acknowledge the commits of the new primary."""
-    repointed_count = sum(will_acknowledge(run, key) for key in list_direct_followers(run))
-    return repointed_count + sum(replica.is_acknowledging for replica in list_own_replicas(run))
+def _count_acknowledgers(run: Run, at_most: int | None = None) -> int:
+    """Return how many replicas will acknowledge the commits of the new primary. Each answer builds a re-point."""
+    direct = (key for key in _list_followers(run) if run.recovery.get_new_source(key) == run.successor.key)
+    answers = chain(
+        (will_acknowledge(run, key) for key in direct), (replica.is_acknowledging for replica in list_own_replicas(run))
+    )
+    return sum(islice(filter(None, answers), at_most))
+
+
+def _has_acknowledgers(run: Run, count: int = 1) -> bool:
+    return _count_acknowledgers(run, count) == count

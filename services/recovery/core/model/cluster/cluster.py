@@ -154,8 +154,18 @@ class Cluster:
 
     def _record_of(self, server: Instance) -> MemberRecord | None:
         """Return the record with the UUID of `server`. A cluster without members falls back to the restored backup."""
-        records = self._records or self.restored_members
-        return next((record for record in records if record.server_uuid == server.server_uuid), None)
+        return self._records_by_uuid.get(server.server_uuid)
+
+    @cached_property
+    def _records_by_uuid(self) -> Mapping[str, MemberRecord]:
+        return {record.server_uuid: record for record in reversed(self._records or self.restored_members)}
+
+    @cached_property
+    def _records_by_address(self) -> Mapping[InstanceKey, Sequence[MemberRecord]]:
+        records: dict[InstanceKey, list[MemberRecord]] = {}
+        for record in self._records:
+            records.setdefault(self.snapshot.known_as(record.endpoint), []).append(record)
+        return records
 
     def member_of(self, record: MemberRecord) -> Member:
         """Return a member's record combined with its last probe result.
@@ -244,7 +254,7 @@ class Cluster:
         address has the role `replica`. The role is None if the cluster has no record.
         """
         record = min(
-            (record for record in self._records if self.snapshot.known_as(record.endpoint) == server.key),
+            self._records_by_address.get(server.key, ()),
             # Several members can be recorded at one address. The roles that restrict a server most come first.
             key=lambda record: (record.role not in REPLACED, record.role not in (Role.CLAIMED, Role.RIVAL)),
             default=MemberRecord(server.server_uuid, server.key, Role.REPLICA),

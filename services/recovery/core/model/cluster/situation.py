@@ -165,7 +165,7 @@ def is_absent(primary: Instance) -> bool:
 
 def instance_of(snapshot: TopologySnapshot, key: InstanceKey) -> Instance:
     """Return the last probe result of a server, or an empty `Instance` if it was never probed."""
-    return snapshot.instances.get(key, Instance(key, reading=Reading(error="never seen")))
+    return snapshot.instances.get(key) or Instance(key, reading=Reading(error="never seen"))
 
 
 def describe_unreachable(instance: Instance) -> str:
@@ -375,6 +375,8 @@ class Situation:
         """All servers of the cluster as last read, by endpoint, whatever has happened to their channels."""
         cluster_id = self.cluster_id
         members = self.snapshot.members(cluster_id) if cluster_id else self.snapshot.direct_replicas(self.failed)
+        if self.primary.cluster_id:  # Then it is among them.
+            return members
         by_key = {member.key: member for member in (*members, self.primary)}
         return tuple(by_key[key] for key in sorted(by_key))
 

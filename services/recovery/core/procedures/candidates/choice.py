@@ -28,7 +28,13 @@ from services.recovery.core.procedures.candidates.eligibility import (
     why_broken,
     why_no_source,
 )
-from services.recovery.core.procedures.candidates.outcome import Outcome, ReplicaSet, predict_outcome
+from services.recovery.core.procedures.candidates.outcome import (
+    Outcome,
+    ReplicaSet,
+    assign_sources,
+    predict_catch_up,
+    predict_outcome,
+)
 from services.shared.replication.readiness import MismatchSeverity, readiness_of, text_of
 from services.shared.topology.drift import Use, drift_text, handling_of
 from services.shared.topology.gtid import NO_GTIDS, GtidSet
@@ -130,6 +136,8 @@ def choose_candidate(
     for candidate in sorted(candidates, key=lambda replica: min_costs[replica.key]):
         if best is not None and best[0] <= min_costs[candidate.key]:
             break
+        if best is not None and _is_worse(replica_set, candidate, min_costs[candidate.key], *best):
+            continue
         candidate_outcome = predict_outcome(replica_set, candidate)
         cost = _compute_cost(replica_set, candidate_outcome, min_costs[candidate.key])
         if best is None or cost < best[0]:
@@ -256,6 +264,20 @@ def _compute_cost(replica_set: ReplicaSet, candidate_outcome: Outcome, min_cost:
         lost_count=lost_count,
         is_slow=candidate_outcome.is_slow,
     )
+
+
+def _is_worse(replica_set: ReplicaSet, candidate: Instance, min_cost: _Cost, best_cost: _Cost, best: Outcome) -> bool:
+    """Return whether a candidate is certain to cost more than the best one so far, without computing its outcome.
+
+    For example, a replica with an older version can follow none of 200 candidates, so none reaches its minimal cost.
+    Each further candidate is then compared only with that replica.
+    """
+    catch_up = predict_catch_up(replica_set, candidate)
+    if best_cost <= (min_cost := min_cost._replace(behind=catch_up.behind)):
+        return True
+    likely_lost = [replica for replica in replica_set.replicas if replica.key in best.lost]
+    _, lost = assign_sources(replica_set, catch_up, likely_lost)
+    return best_cost <= min_cost._replace(lost_count=len(lost) - len(replica_set.immovable))
 
 
 def is_near(first: Instance, second: Instance) -> bool:

@@ -20,11 +20,12 @@ itself. db3 has received p:1-105.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import cached_property
+from typing import NamedTuple
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.drift import select_spreading_drift
@@ -195,6 +196,21 @@ class ReplicaSet:
         gtids_by_replica = ((key, holding.everything) for key, holding in self.holdings.items())
         return {key: self.available_gtids - gtids for key, gtids in gtids_by_replica if gtids.is_known}
 
+    def group_replicas_ahead(self, key: InstanceKey) -> Sequence[Sequence[Instance]]:
+        """Return the reachable replicas that would give a direct replica transactions, grouped by gain, most first."""
+        lacking, own_gtids = str(self.missing_gtids[key]), self.holdings[key].everything
+        if lacking not in self._groups_ahead:
+            by_gain = defaultdict[int, list[Instance]](list)
+            for replica in self.reachable:
+                by_gain[(self.histories.get(replica.key, NO_GTIDS) - own_gtids).count()].append(replica)
+            self._groups_ahead[lacking] = [by_gain[gain] for gain in sorted(by_gain, reverse=True) if gain]
+        return self._groups_ahead[lacking]
+
+    @cached_property
+    def _groups_ahead(self) -> dict[str, Sequence[Sequence[Instance]]]:
+        """The results of `group_replicas_ahead`, which are equal for replicas that lack the same transactions."""
+        return {}
+
     def measure_gap(self, replica: Instance) -> int | None:
         """Return how far a direct replica is behind the most advanced one; None = unknown.
 
@@ -271,25 +287,17 @@ class Outcome:
     is_slow: bool
 
 
-def predict_outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
-    """Return what the promotion of a direct or indirect replica would lead to, whether policy allows it or not."""
-    donor, gtids = _choose_donor(replica_set, candidate)
-    sources, lost = {}, {}
-    for replica in replica_set.replicas:
-        if replica.key == candidate.key:
-            continue
-        if why := _why_lost(replica_set, replica, candidate, gtids):
-            lost[replica.key] = why
-        else:
-            sources[replica.key] = candidate.key
-    # A replica that cannot follow the candidate may still follow the donor, for example if the candidate has purged
-    # binary logs that the replica needs.
-    if donor is not None and donor.key in sources and donor.key not in replica_set.stopped:
-        for replica in replica_set.replicas:
-            if replica.key in lost and not _why_lost(replica_set, replica, donor, gtids, stays_replica=True):
-                sources[replica.key] = donor.key
-                del lost[replica.key]
+class CatchUp(NamedTuple):
+    """The data that a candidate gets before its promotion. The fields are those of `Outcome`."""
 
+    candidate: Instance
+    donor: Instance | None
+    gtids: GtidSet
+    behind: int
+
+
+def predict_catch_up(replica_set: ReplicaSet, candidate: Instance) -> CatchUp:
+    donor, gtids = _choose_donor(replica_set, candidate)
     if gtids.is_known and replica_set.by_gtid and replica_set.available_gtids:
         behind = (replica_set.available_gtids - gtids).count()
     elif replica_set.is_switchover:  # The candidate first gets everything from the primary.
@@ -299,6 +307,36 @@ def predict_outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
         # unknown gap becomes 0, which does not claim that nothing is lost: `choose_candidate` normally refuses such a
         # replica, and `estimate_loss` reports an unknown loss if it is promoted nevertheless.
         behind = replica_set.measure_gap(donor or candidate) or 0
+    return CatchUp(candidate, donor, gtids, behind)
+
+
+def assign_sources(
+    replica_set: ReplicaSet, catch_up: CatchUp, replicas: Sequence[Instance]
+) -> tuple[dict[InstanceKey, InstanceKey], dict[InstanceKey, str]]:
+    """Return `Outcome.sources` and `Outcome.lost` for some of the direct replicas."""
+    candidate, donor, gtids, _ = catch_up
+    sources, lost = {}, {}
+    for replica in replicas:
+        if replica.key == candidate.key:
+            continue
+        if why := _why_lost(replica_set, replica, candidate, gtids):
+            lost[replica.key] = why
+        else:
+            sources[replica.key] = candidate.key
+    # A replica that cannot follow the candidate may still follow the donor, for example if the candidate has purged
+    # binary logs that the replica needs.
+    if lost and donor and donor.key not in replica_set.stopped and not _why_lost(replica_set, donor, candidate, gtids):
+        for replica in replicas:
+            if replica.key in lost and not _why_lost(replica_set, replica, donor, gtids, stays_replica=True):
+                sources[replica.key] = donor.key
+                del lost[replica.key]
+    return sources, lost
+
+
+def predict_outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
+    """Return what the promotion of a direct or indirect replica would lead to, whether policy allows it or not."""
+    _, donor, gtids, behind = catch_up = predict_catch_up(replica_set, candidate)
+    sources, lost = assign_sources(replica_set, catch_up, replica_set.replicas)
     is_slow = replica_set.is_slow(candidate) or (
         donor is not None and donor.key in sources and replica_set.is_slow(donor)
     )
@@ -331,23 +369,21 @@ def _choose_donor(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instanc
         return None, own_gtids
 
     def rank_donor(donor: Instance) -> tuple[object, ...]:
-        gain = (replica_set.histories[donor.key] - own_gtids).count()
         has_drift = bool(get_drift_from_donor(donor, candidate, replica_set.cluster))
         has_errant, is_stopped = bool(replica_set.holdings[donor.key].errant), donor.key in replica_set.stopped
-        return -gain, has_drift, has_errant, is_stopped, replica_set.is_slow(donor), donor.key
+        return has_drift, has_errant, is_stopped, replica_set.is_slow(donor), donor.key
 
     best: tuple[Instance | None, GtidSet] = None, own_gtids
-    ahead = (
-        replica for replica in replica_set.reachable if replica_set.histories.get(replica.key, NO_GTIDS) - own_gtids
-    )
-    for donor in sorted(ahead, key=rank_donor):
-        missing_count = (replica_set.available_gtids - best[1]).count()
-        if not missing_count:
-            break
-        if not why_no_donor(donor, candidate, replica_set.failed, replica_set.cluster):
+    missing_count = replica_set.missing_gtids[candidate.key].count()
+    for donors in replica_set.group_replicas_ahead(candidate.key):
+        for donor in sorted(donors, key=rank_donor):
+            if why_no_donor(donor, candidate, replica_set.failed, replica_set.cluster):
+                continue
             combined_gtids = _add_donor_gtids(replica_set, candidate, own_gtids, donor)
-            if (replica_set.available_gtids - combined_gtids).count() < missing_count:
-                best = donor, combined_gtids
+            if not (count := (replica_set.available_gtids - combined_gtids).count()):
+                return donor, combined_gtids
+            if count < missing_count:
+                best, missing_count = (donor, combined_gtids), count
     return best
 
 

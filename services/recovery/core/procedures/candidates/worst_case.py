@@ -58,13 +58,21 @@ class Weakness(NamedTuple):
 
 def find_weaknesses(replica_set: ReplicaSet) -> list[Weakness]:
     """Return the first weakness of each kind and server. The caller must have applied `level_positions`."""
-    first: dict[tuple[WeaknessKind, InstanceKey], Weakness] = {}
+    return [weakness for weakness in search_weaknesses(replica_set) if weakness]
+
+
+def search_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness | None]:
+    """Yield the result of `find_weaknesses`, and None before each further choice among all replicas."""
+    seen = set()
     for weakness in _generate_weaknesses(replica_set):
-        first.setdefault((weakness.kind, weakness.server), weakness)
-    return list(first.values())
+        if weakness is None:
+            yield None
+        elif (weakness.kind, weakness.server) not in seen:
+            seen.add((weakness.kind, weakness.server))
+            yield weakness
 
 
-def _generate_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
+def _generate_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness | None]:
     """Yield the weaknesses of a cluster, possibly with repetitions.
 
     Three failures are tried: the primary dies while all replicas are level, the primary dies while one replica alone
@@ -82,6 +90,7 @@ def _generate_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
     for replica in receiving if replica_set.by_gtid else ():
         if can_pass_on_last_write(replica_set, replica, usual_outcome):
             continue
+        yield None
         outcome = choose_candidate(_with_last_write(replica_set, replica)).best
         if outcome is not None and _stays_delayed(outcome.candidate, replica_set.cluster.means.apply_timeout):
             outcome = None

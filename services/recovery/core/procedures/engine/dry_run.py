@@ -7,7 +7,7 @@ In the model, every step succeeds if its server responds, and has the effect tha
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from dataclasses import replace
 from uuid import UUID
 
@@ -31,6 +31,19 @@ def plan(situation: Situation, *, until_writable: bool = False, hangs: bool = Fa
         until_writable: Return as soon as a promotion has passed the guards, because no later step can refuse it.
         hangs: Assume that a live primary hangs or is cut off. By default, it is assumed to have crashed.
     """
+    stages = plan_in_stages(situation, until_writable=until_writable, hangs=hangs)
+    try:
+        while True:
+            next(stages)
+    except StopIteration as end:
+        planned: Plan = end.value
+        return planned
+
+
+def plan_in_stages(
+    situation: Situation, *, until_writable: bool = False, hangs: bool = False
+) -> Generator[None, None, Plan]:
+    """Make `plan`, and yield before each batch of steps. For a large cluster, a caller lets other work run there."""
     if situation.kind is RecoveryKind.TOPOLOGY_CHANGE:
         reason = "topology changes are planned by TopologyService"
         return refuse_plan(situation, (), PlanRefusal.NOTHING_TO_DO, reason)
@@ -49,7 +62,9 @@ def plan(situation: Situation, *, until_writable: bool = False, hangs: bool = Fa
         if until_writable and command.promotes and result.done and machine.run.plan is not None:
             return machine.run.plan
         actions = machine.handle_result(result, snapshot, now)
-        commands.extend(actions.commands if actions else ())
+        if actions and actions.commands:
+            commands.extend(actions.commands)
+            yield
 
     run, recovery = machine.run, machine.recovery
     if not recovery.state.succeeded:

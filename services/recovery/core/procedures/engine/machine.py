@@ -369,7 +369,9 @@ class RecoveryMachine:
 
         # Without GTID, a re-point after a promotion applies the relay log to the common position first.
         for source in _find_discarded_relay_logs(step, server) if recovery.promotion_position is None else ():
-            if problem := why_only_copy(server, source, (*situation.servers, self.run.server(source))):
+            # The search ends at the first server that has everything, which is normally the successor.
+            servers = sorted(situation.servers, key=lambda member: member.key != recovery.successor)
+            if problem := why_only_copy(server, source, (*servers, self.run.server(source))):
                 return GuardResult.of(step, PlanRefusal.VETO, problem)
 
         if step.enables_writes and (problem := why_closed(situation.cluster, recovery)):

@@ -279,11 +279,11 @@ def is_retired(situation: Situation, replica: Instance) -> bool:
     3. db1 dies on Wednesday. db3 cannot have the only copy of a commit, so the proof does not need db3.
     """
     state, seen_time = situation.cluster.remembered, replica.reading.last_seen_time
+    if not state.strict or replica.responds or (seen_time or situation.now) >= state.read_time.ToDatetime(UTC):
+        return False
     site = situation.primary.data_center.casefold()
     reached_sites = {member.data_center.casefold() for member in situation.servers if member.responds}
-    if not situation.primary_has_ended and replica.data_center.casefold() == site and site not in reached_sites:
-        return False
-    return state.strict and not replica.responds and (seen_time or situation.now) < state.read_time.ToDatetime(UTC)
+    return situation.primary_has_ended or replica.data_center.casefold() != site or site in reached_sites
 
 
 def why_crash_may_lose(recovery: Recovery, server: Instance) -> str:

@@ -391,7 +391,7 @@ def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Inst
     """
     if has_applied_relay_log(replica, source):
         return ""
-    others = [server for server in servers if server.responds and server.key != replica.key]
+    others = (server for server in servers if server.responds and server.key != replica.key)
     rest = get_unapplied(replica, source)
     if replica.uses_file_position(source):
         received_end = get_received_position(replica, source)
