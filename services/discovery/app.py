@@ -251,11 +251,10 @@ class DiscoveryApp:
                 refused[key] = error.reason
         return len(wanted) - len(refused), refused
 
-    async def refresh(self, key: InstanceKey, *, compare: bool = True) -> Instance:
+    async def refresh(self, key: InstanceKey) -> Instance:
         """Probe a known instance now; the probe starts after the call.
 
-        Args:
-            compare: Also compare it with its primary if it has mismatches, which an operator may just have corrected.
+        It is also compared with its primary if it has mismatches, which an operator may just have corrected.
 
         Raises:
             InstanceUnknown: It is not known.
@@ -263,13 +262,20 @@ class DiscoveryApp:
         await self._poller.wait_started()
         self.instance(key)
         await self._poller.probe_again(self.known_under(key))
-        if compare and readiness_of(instance := self.instance(key)).mismatches:
+        if readiness_of(instance := self.instance(key)).mismatches:
             with_schemas = any(shortfall.lack in OF_SCHEMA for shortfall in instance.shortfalls)
             await self.comparer.compare(instance.cluster_id, with_schemas=with_schemas)
         instance = self.instance(key)
         self._publisher.send_readings([instance.key])  # That of a calm cluster would wait for its turn.
         self._publisher.flush()
         return instance
+
+    async def refresh_all(self, keys: Sequence[InstanceKey]) -> None:
+        """Probe known instances now. Clients get the readings together, because they judge a cluster at each change."""
+        await self._poller.wait_started()
+        await asyncio.gather(*map(self._poller.probe_again, keys))
+        self._publisher.send_readings(keys & self._topology.instances.keys())
+        self._publisher.flush()
 
     def forget(self, key: InstanceKey) -> None:
         """Forget an instance, for at least three poll periods.

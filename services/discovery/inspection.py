@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any, Final
 
@@ -34,7 +33,6 @@ from services.shared.mysql.inspection import (
     select_hosts,
     show_grants,
 )
-from services.shared.runtime.errors import InstanceUnknown
 from services.shared.topology.convert import cluster_to_proto, instance_to_proto, schema_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -87,7 +85,7 @@ class Inspector:
         async with self._turns[cluster], self._places:
             del self._waiting[cluster]
             keys = [instance.key for instance in self._app.instances(cluster)]
-            await asyncio.gather(*map(self._probe, keys))
+            await self._app.refresh_all(keys)
             gaps = () if await self._app.comparer.compare(cluster, with_schemas=True) else (_STILL_READING,)
             schemas = [
                 replace(last, not_compared=(*gaps, *last.not_compared)) for last in self._app.comparer.schemas(cluster)
@@ -102,10 +100,6 @@ class Inspector:
                 replication_user=self._replication_user,
                 schemas=map(schema_to_proto, schemas),
             )
-
-    async def _probe(self, key: InstanceKey) -> None:
-        with suppress(InstanceUnknown):  # It was forgotten in the meantime.
-            await self._app.refresh(key, compare=False)
 
     async def _read(self, instance: Instance) -> pb.Inspection:
         assert instance.flavor is not None

@@ -16,6 +16,7 @@ from services.discovery.core.probes.schema import Definition, Kind, ObjectName, 
 from services.discovery.inspection import Inspector
 from services.discovery.schemas import ClusterSchemas
 from services.shared.topology.instance import Instance
+from tests.support.calls import counted_calls
 from tests.unit.discovery.fleets import REFUSED, instance
 from tests.unit.discovery.watched_fleet import (
     LoopClock,
@@ -106,6 +107,22 @@ def test_repair_is_found_although_a_refresh_times_out() -> None:
                 await asyncio.wait_for(app.refresh(A.key), 2)
             await asyncio.sleep(30)
             assert not app.instance(A.key).shortfalls
+
+    run_virtually(scenario())
+
+
+def test_inspection_does_not_send_a_message_for_each_server() -> None:
+    async def scenario() -> None:
+        fleet = [P, *(replace(instance(f"r{number}", "p"), version="8.4.0") for number in range(20))]
+        app = DiscoveryApp(settings_for(*fleet), LoopClock(), NoStore(), StoredTopology())
+        async with asyncio.TaskGroup() as tasks:
+            running = tasks.create_task(app.run(ScriptedProber(*fleet)))
+            await asyncio.sleep(10)
+            with counted_calls() as calls:
+                response = await Inspector(app, ScriptedRunner()).inspect("p:3306")
+            assert len(response.servers) == len(fleet)
+            assert 1 <= calls["flush"] <= 2
+            running.cancel()
 
     run_virtually(scenario())
 
