@@ -33,9 +33,7 @@ from services.recovery.execute.mysql.provision import provision
 from services.recovery.execute.mysql.upstream_logins import UpstreamLogins
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.integrations.hooks.caller import open_hook_channel
-from services.recovery.integrations.notifications.messages import (
-    Target,
-)
+from services.recovery.integrations.notifications.targets import Target
 from services.recovery.integrations.proxysql.admin import ProxysqlAccount
 from services.recovery.integrations.publish.ports import StoreAccount
 from services.recovery.integrations.publish.stores import (

@@ -88,14 +88,9 @@ from services.recovery.health.monitor import HealthMonitor
 from services.recovery.integrations.health_metrics import add_health_gauges
 from services.recovery.integrations.hooks.caller import HookCaller
 from services.recovery.integrations.notifications.audit import AuditedMessages
-from services.recovery.integrations.notifications.messages import (
-    Notification,
-    Target,
-    current_events,
-    example,
-    of_lost_quorum,
-)
+from services.recovery.integrations.notifications.messages import current_events, example, of_lost_quorum
 from services.recovery.integrations.notifications.notifier import Notifier
+from services.recovery.integrations.notifications.targets import Notification, Target
 from services.recovery.integrations.proxysql.admin import Admin, ProxysqlAccount
 from services.recovery.integrations.proxysql.router import Proxysql
 from services.recovery.integrations.proxysql.wanted import WantedClusters

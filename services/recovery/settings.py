@@ -12,7 +12,7 @@ from pydantic_settings import SettingsConfigDict
 from services.recovery.core.model.hooks import NO_HOOKS, Hooks
 from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT
 from services.recovery.integrations.hooks.configuration_file import read_hooks
-from services.recovery.integrations.notifications.messages import Target
+from services.recovery.integrations.notifications.targets import Target
 from services.recovery.integrations.proxysql.rows import ClusterHostgroups, ServerAddress, require_distinct
 from services.recovery.integrations.publish.key_value_entries import StoreAddress
 from services.shared.mysql.access import MysqlAccess

@@ -12,8 +12,9 @@ from datetime import timedelta
 import pytest
 
 from services.ctl.certificates import Authority
-from services.recovery.integrations.notifications.messages import Notification, Severity, Target, example
+from services.recovery.integrations.notifications.messages import example
 from services.recovery.integrations.notifications.notifier import Notifier, send_now
+from services.recovery.integrations.notifications.targets import Notification, Severity, Target
 from services.shared.runtime.clock import utc_now
 from tests.support.company_network import trust_system_wide, web_proxy
 

@@ -33,7 +33,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.procedures.engine.machine import may_cancel
 from services.recovery.core.rules.decision.attempts import Attempt, RecoveryFilter
 from services.recovery.export.errors import ExportFailed, ExportUnknown
-from services.recovery.integrations.notifications.messages import Target
+from services.recovery.integrations.notifications.targets import Target
 from services.recovery.messages import convert, convert_requests
 from services.shared.group_version import GroupVersion
 from services.shared.mapping import duration_from_proto, time_to_proto

@@ -104,3 +104,11 @@ def test_settings_file_with_tls_needs_no_pydantic(tmp_path: Path) -> None:
 
     assert f"consensus at 127.0.0.1:{port}: does not respond" in shown
     assert not {name for name in modules if name.startswith(_SLOW)}
+
+
+def test_check_of_the_settings_imports_no_rule_of_recovery() -> None:
+    _, modules = run_and_list_modules("node config check --help")
+
+    assert not {
+        name for name in modules if name.startswith(("services.recovery.core.rules", "services.recovery.health"))
+    }

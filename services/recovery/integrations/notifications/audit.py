@@ -11,7 +11,7 @@ from typing import Final
 import grpc
 from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc
 
-from services.recovery.integrations.notifications.messages import Notification
+from services.recovery.integrations.notifications.targets import Notification
 from services.shared.mapping import time_from_proto, time_to_proto
 from services.shared.runtime.clock import utc_now, wall_clock_ms
 from services.shared.runtime.errors import DependencyUnavailable

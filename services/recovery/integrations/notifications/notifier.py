@@ -19,8 +19,9 @@ from typing import Final, NoReturn, Protocol
 
 from services.recovery.core.model.recovery import derive_trace_ids
 from services.recovery.integrations.hooks.caller import run_program
-from services.recovery.integrations.notifications.messages import Notification, Severity, Target, digest
+from services.recovery.integrations.notifications.messages import digest
 from services.recovery.integrations.notifications.send import VARIABLE
+from services.recovery.integrations.notifications.targets import Notification, Severity, Target
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.interpreter import PYTHON

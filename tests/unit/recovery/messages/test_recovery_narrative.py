@@ -19,8 +19,9 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.integrations.notifications.messages import Severity, of_recovery
+from services.recovery.integrations.notifications.messages import of_recovery
 from services.recovery.integrations.notifications.notifier import Notifier
+from services.recovery.integrations.notifications.targets import Severity
 from services.recovery.integrations.reporter import Reporter
 from services.recovery.messages import convert
 from services.shared.registry.policy import Policy

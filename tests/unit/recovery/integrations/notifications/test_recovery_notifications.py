@@ -16,14 +16,12 @@ from services.recovery.core.model.recovery import PhaseTiming, Recovery, derive_
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.health.verdict import build_cluster_health, build_problem
 from services.recovery.integrations.notifications.messages import (
-    Notification,
-    Severity,
-    Target,
     current_events,
     of_blocked,
     of_lost_quorum,
     of_recovery,
 )
+from services.recovery.integrations.notifications.targets import Notification, Severity, Target
 from services.recovery.integrations.traces.spans import trace_headers, trace_of
 from services.shared.advice.advice import by_hand
 from services.shared.topology.findings import FindingKind

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
 from lab.eventually import eventually
-from services.recovery.integrations.notifications.messages import Notification, Severity, Target
 from services.recovery.integrations.notifications.notifier import Notifier
+from services.recovery.integrations.notifications.targets import Notification, Severity, Target
 
 EVENT = Notification(Severity.CRITICAL, "shop", "db1 has failed", ("what to do",), "r-1", datetime.now(UTC))
 SLACK, MAIL = Target("slack://secret"), Target("mailto://secret")
