@@ -20,6 +20,7 @@ from services.agent.errors import Refused
 from services.agent.option_file import DEFAULT_FILES, HEADER, OptionFile, read_installed
 from services.agent.server_certificate import OPTION, certificate_file_of, needs_certificate, provide_certificate
 from services.agent.settings import AgentSettings, ServerSettings, read_settings, settings_file
+from services.agent.users import account_of
 from services.shared.mysql.option_file import option_lines, unmanaged
 from services.shared.runtime.private_files import replace_file
 
@@ -59,13 +60,6 @@ def _find_program(server: ServerSettings) -> str | None:
     return server.program or shutil.which("mariadbd") or shutil.which("/usr/libexec/mariadbd")
 
 
-def _find_account(server: ServerSettings) -> pwd.struct_passwd:
-    try:
-        return pwd.getpwnam(server.trusted_user)
-    except KeyError:
-        raise Refused(f"there is no user {server.trusted_user}; set the user of the server in agent.toml") from None
-
-
 def _run(
     program: str, account: pwd.struct_passwd, *arguments: str, directory: Path = Path("/")
 ) -> subprocess.CompletedProcess[str]:
@@ -89,7 +83,11 @@ def _choose_tls_options(server: ServerSettings, option_file: Path) -> dict[str, 
     """Return the option that gives a server primacy's certificate, and create that; none if it needs none."""
     if (program := _find_program(server)) is None:
         return {}
-    account, data, certificate = _find_account(server), Path(server.trusted_data_dir), certificate_file_of(option_file)
+    account, data, certificate = (
+        account_of(server.trusted_user),
+        Path(server.trusted_data_dir),
+        certificate_file_of(option_file),
+    )
     if data.exists() and data.stat().st_uid != account.pw_uid:
         return {}  # The server may run as another user, and would not start with a key that it cannot read.
     version, defaults = (_run(program, account, argument).stdout for argument in ("--version", "--print-defaults"))
@@ -107,7 +105,7 @@ def _check_start(server: ServerSettings, text: str) -> None:
     """
     if (program := _find_program(server)) is None:
         raise Refused("mariadbd was not found; set program in agent.toml")
-    account = _find_account(server)
+    account = account_of(server.trusted_user)
     with tempfile.TemporaryDirectory(prefix="primacy-options-") as name:
         directory, candidate = Path(name), Path(name, "candidate.cnf")
         replace_file(candidate, text.encode(), 0o644)

@@ -23,7 +23,7 @@ def acting_as(user: str) -> Iterator[None]:
     if os.geteuid() != 0:
         yield
         return
-    account = _account(user)
+    account = account_of(user)
     with ExitStack() as restore:
         restore.callback(os.setgroups, os.getgroups())
         os.setgroups(os.getgrouplist(user, account.pw_gid))
@@ -36,7 +36,7 @@ def acting_as(user: str) -> Iterator[None]:
 
 def become(user: str) -> None:
     """Change the user of a process with one thread for good, and drop its capabilities; raise `Refused`, `OSError`."""
-    account = _account(user)
+    account = account_of(user)
     os.initgroups(user, account.pw_gid)
     os.setresgid(*[account.pw_gid] * 3)
     os.setresuid(*[account.pw_uid] * 3)
@@ -45,7 +45,8 @@ def become(user: str) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-def _account(user: str) -> pwd.struct_passwd:
+def account_of(user: str) -> pwd.struct_passwd:
+    """Return the account of a user, or raise `Refused`."""
     try:
         return pwd.getpwnam(user)
     except KeyError:

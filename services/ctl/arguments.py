@@ -14,10 +14,10 @@ from typing import Annotated, Any
 import typer
 lazy from google.protobuf import duration_pb2
 
-from services.ctl.failure import CtlError, Exit
+from services.ctl.failure import CtlError, Exit, usage_errors
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.nodes import NodeAddress
-from services.shared.runtime.config.values import parse_duration, parse_time, read_secret
+from services.shared.runtime.config.values import parse_duration, parse_host_port, parse_time, read_secret
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.key import InstanceKey
 lazy from services.shared.runtime.rpc.requests import SERVER_FIELDS
@@ -62,10 +62,8 @@ NodeArgument = Annotated[str, typer.Argument(metavar="HOST[:PORT]", help="Any no
 
 def parse_instance(text: str) -> InstanceKey:
     """Parse `host:port`, or raise `CtlError`; the default port is 3306."""
-    try:
+    with usage_errors():
         return InstanceKey.parse(text)
-    except ValueError as error:
-        raise CtlError(str(error), Exit.USAGE) from None
 
 
 def parse_endpoint(text: str) -> str:
@@ -73,12 +71,16 @@ def parse_endpoint(text: str) -> str:
     return str(parse_instance(text))
 
 
+def parse_address(text: str) -> str:
+    """Parse `host:port` of a service or a router, which has no default port, or raise `CtlError`."""
+    with usage_errors():
+        return parse_host_port(text)
+
+
 def parse_seconds(text: str) -> float:
     """Parse a duration such as `500ms`, or raise `CtlError`; return seconds, which are above zero."""
-    try:
+    with usage_errors():
         seconds = parse_duration(text).total_seconds()
-    except ValueError as error:
-        raise CtlError(str(error), Exit.USAGE) from None
     if seconds <= 0:
         raise CtlError(f"{text!r} is not above zero; use a duration such as 5s", Exit.USAGE)
     return seconds
@@ -162,7 +164,5 @@ def password_of(user: str, file: Path | None, usage: str) -> str:
 
 
 def parse_node(text: str) -> NodeAddress:
-    try:
+    with usage_errors():
         return NodeAddress.parse(text)
-    except ValueError as error:
-        raise CtlError(str(error), Exit.USAGE) from None

@@ -11,7 +11,7 @@ from typing import Annotated, Final
 
 import typer
 
-from services.ctl.failure import CtlError, Exit
+from services.ctl.failure import CtlError, Exit, usage_errors
 from services.shared.runtime.clock import wall_now
 lazy from services.shared.runtime.private_files import create_private, replace_file
 lazy from services.shared.runtime.security.certificates import Signer, key_pem, new_key
@@ -73,10 +73,8 @@ def check_name(name: str) -> None:
 
 def parse_grant(role: str) -> Grant:
     """Return the role of a person or a program; raise `CtlError` if there is no such role."""
-    try:
+    with usage_errors():
         return Grant.of_person(role)
-    except ValueError as error:
-        raise CtlError(str(error), Exit.USAGE) from None
 
 
 def unusable(directory: Path, error: OSError) -> CtlError:

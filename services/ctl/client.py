@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import os
 import socket
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -44,20 +43,16 @@ lazy from primacy.recovery.v1 import (
     topology_pb2_grpc,
 )
 
+from services.ctl.client_settings import DEFAULT_SETTINGS, ClientSettings
 from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import union
 from services.ctl.output import ListRequest, Page, all_pages
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.config.nodes import NodeAddress, Service
-from services.shared.runtime.config.values import ALL_SERVICES, config_path
 from services.shared.runtime.rpc.grpc_client import open_channel
 lazy from services.ctl.call_failure import delay_text, describe
-lazy from services.ctl.client_settings import ClientSettings, read_client_settings
 lazy from services.shared.runtime.rpc.forwarding import NEVER
 lazy from services.shared.runtime.rpc.status import RemoteError, parse_error
-
-SETTINGS_PREFIX: Final = "PRIMACY_CTL_"
-"""Prefix of the variables of the command line."""
 
 type Method[StubT, RequestT, T] = Callable[[StubT], grpc.aio.UnaryUnaryMultiCallable[RequestT, T]]
 """Selects a method from its stub: `lambda stub: stub.GetStatus`."""
@@ -190,17 +185,9 @@ class NoNodeResponds(Exception):
         return CtlError(f"{error} (also no response from {', '.join(others)})", Exit(error.exit_code))
 
 
-def load_ctl_settings() -> ClientSettings | None:
-    """Return the settings of the command line, None = there are none."""
-    has_variables = any(name.startswith((SETTINGS_PREFIX, ALL_SERVICES)) for name in os.environ)
-    if not has_variables and config_path(os.environ) is None:
-        return None
-    return read_client_settings(os.environ)
-
-
-def open_ctl_channel(endpoint: str, settings: ClientSettings | None) -> grpc.aio.Channel:
-    """Open a channel to a service, with the credentials of the settings; None = without TLS and without a token."""
-    return open_channel(endpoint, settings, token="" if settings is None else settings.token_for(endpoint))
+def open_ctl_channel(endpoint: str, settings: ClientSettings) -> grpc.aio.Channel:
+    """Open a channel to a service, with the credentials of the settings."""
+    return open_channel(endpoint, settings, token=settings.token_for(endpoint))
 
 
 _ELECTION_PAUSE_S: Final = 0.25
@@ -290,7 +277,9 @@ class NodeResult[T]:
 class Suite:
     """Client for the nodes of a deployment. Use it as an async context manager; it owns its channels."""
 
-    def __init__(self, nodes: Sequence[NodeAddress], timeout_s: float, settings: ClientSettings | None = None) -> None:
+    def __init__(
+        self, nodes: Sequence[NodeAddress], timeout_s: float, settings: ClientSettings = DEFAULT_SETTINGS
+    ) -> None:
         """Create a client that asks nodes in their order; `timeout_s` limits each call, and the silence of a stream."""
         assert nodes
         self.nodes = tuple(nodes)
@@ -583,7 +572,7 @@ async def known_nodes(suite: Suite) -> tuple[NodeAddress, ...]:
     if set(suite.nodes) <= set(known):
         return union(suite.nodes, known)
     settings = suite.settings
-    if settings is not None and suite.nodes == (settings.local_address,) and settings.address in known:
+    if suite.nodes == (settings.local_address,) and settings.address in known:
         return union((settings.address,), known)
     addresses = set().union(*await asyncio.gather(*map(_addresses, known)))
     own = [node in known or addresses.isdisjoint(await _addresses(node)) for node in suite.nodes]

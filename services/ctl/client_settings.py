@@ -52,6 +52,9 @@ class ClientSettings:
         return self.token if self.tls_enabled or is_loopback(endpoint) else ""
 
 
+DEFAULT_SETTINGS: Final = ClientSettings()
+
+
 def parse_token(source: str | Path) -> str:
     """Return the token in a text or in a file, or raise `ValueError`."""
     try:

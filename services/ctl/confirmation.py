@@ -10,7 +10,7 @@ from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
 from services.ctl.client import GET_STATUS, Call
 from services.ctl.failure import CtlError, Exit
-from services.ctl.prompt import can_ask, confirm
+from services.ctl.prompt import can_ask, require_consent
 from services.ctl.session import CommandSession
 lazy from services.ctl.views.impact import impact_lines
 lazy from services.shared.group_version import GroupVersion
@@ -64,21 +64,16 @@ async def confirm_plan(
     impact = impact_of(await _send_dry_run(session, call)) if await _has_dry_run(session, call) else Impact()
     if not impact.headline:
         if may_lose_data:
-            _ask("Until the upgrade is finished, the nodes cannot say what this gives up. Continue?")
+            require_consent("Until the upgrade is finished, the nodes cannot say what this gives up. Continue?")
         return
     if impact.gives_up:
         session.show_progress(*impact_lines(impact))
     bind(call.request, impact, asks=gives_up_data(impact))
 
 
-def _ask(question: str) -> None:
-    if not confirm(question):
-        raise CtlError("nothing was changed", Exit.REFUSED)
-
-
 def bind(request: Any, impact: Impact, *, asks: bool) -> None:
     """Bind a request to a plan that was shown; raise `CtlError` if it `asks`, and the user declines."""
     if asks:
-        _ask("Continue?")
+        require_consent("Continue?")
     request.confirmed.CopyFrom(impact)
     request.confirmed.SetInParent()

@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from services.ctl.failure import CtlError, Exit
+from services.ctl.failure import CtlError, Exit, usage_errors
 from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.rpc.status import shown
 from services.shared.runtime.security.certificates import PrivateKey, private_key
@@ -134,10 +134,8 @@ def _request(node: NodeAddress, context: ssl.SSLContext, body: bytes | None) -> 
 
 
 def parse_token(token: str, command_name: str) -> Invitation:
-    try:
+    with usage_errors("--token: "):
         invitation = Invitation.parse(sys.stdin.read() if token == "-" else token)  # noqa: S105  It is no token.
-    except ValueError as error:
-        raise CtlError(f"--token: {error}", Exit.USAGE) from None
     if invitation.command != command_name:
         raise CtlError(f"--token: this token is for `primacy {REDEEMERS[invitation.command]}`", Exit.USAGE)
     return invitation

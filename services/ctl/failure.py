@@ -42,6 +42,15 @@ class CtlError(Exception):
 
 
 @contextlib.contextmanager
+def usage_errors(prefix: str = "") -> Iterator[None]:
+    """Turn the `ValueError` of a parser into an error about an argument."""
+    try:
+        yield
+    except ValueError as error:
+        raise CtlError(f"{prefix}{error}", Exit.USAGE) from None
+
+
+@contextlib.contextmanager
 def file_errors() -> Iterator[None]:
     try:
         yield

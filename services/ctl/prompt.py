@@ -25,3 +25,9 @@ def confirm(question: str, *, default: bool = False) -> bool:
         raise CtlError("nothing was changed", Exit.REFUSED) from None
     finally:
         signal.signal(signal.SIGINT, handler)
+
+
+def require_consent(question: str) -> None:
+    """Raise `CtlError` unless the person agrees."""
+    if not confirm(question):
+        raise CtlError("nothing was changed", Exit.REFUSED)

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import socket
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
@@ -14,10 +15,10 @@ import typer
 from google.protobuf.message import Message
 
 from services.ctl.arguments import parse_seconds
-from services.ctl.client import Suite, load_ctl_settings
-from services.ctl.client_settings import ClientSettings
+from services.ctl.client import Suite
+from services.ctl.client_settings import ClientSettings, read_client_settings
 from services.ctl.command import OptionGroup, OutputOption
-from services.ctl.failure import CtlError, Exit
+from services.ctl.failure import Exit, usage_errors
 from services.ctl.nodes import DEFAULT_NODES, parse_nodes
 from services.ctl.output import OutputFormat, json_line
 from services.ctl.render import Renderer
@@ -53,7 +54,7 @@ def _user_at_host() -> str:
 class Shell:
     """What a command gets from the process that runs it: a client, an event loop, and the name of the user."""
 
-    open_suite: Callable[[Sequence[NodeAddress], float, ClientSettings | None], Suite] = Suite
+    open_suite: Callable[[Sequence[NodeAddress], float, ClientSettings], Suite] = Suite
     run: Callable[[Coroutine[Any, Any, Exit | None]], Exit | None] = asyncio.run
     user: Callable[[], str] = _user_at_host
 
@@ -83,12 +84,10 @@ class CommandSession[JsonT: Message | Mapping[str, object]](OptionGroup):
         timeout: TimeoutOption = DEFAULT_TIMEOUT,
     ) -> CommandSession[JsonT]:
         """Parse the common options, or raise `CtlError`."""
-        try:
+        with usage_errors():
             asked = parse_nodes(nodes)
-        except ValueError as error:
-            raise CtlError(str(error), Exit.USAGE) from None
-        settings = load_ctl_settings()
-        if settings is not None and nodes == DEFAULT_NODES:
+        settings = read_client_settings(os.environ)
+        if nodes == DEFAULT_NODES:
             asked = (settings.local_address,)
         return cls(SHELL.get().open_suite(asked, parse_seconds(timeout), settings), output, Renderer())
 

@@ -89,10 +89,10 @@ def wrapped(lines: Iterable[Line], hang: int = 2) -> list[Line]:
 
 
 def _wrapped(content: Line, hang: int) -> Iterator[Line]:
-    if any(span.is_command for span in content):
+    text = "".join([span.text for span in content])
+    if (len(text) <= COLUMNS and not text.endswith(" ")) or any(span.is_command for span in content):
         yield content
         return
-    text = "".join(span.text for span in content)
     margin = " " * (len(text) - len(text.lstrip(" ")) + hang)
 
     def part(start: int, end: int) -> Line:
@@ -150,6 +150,14 @@ def _padded(row: Sequence[Line], widths: Sequence[int], widest: Sequence[int]) -
     for cell, own, wanted in zip(row, widths, widest, strict=False):
         spans += (*cell, Span(" " * (wanted - own)))
     return (*spans, *row[-1])
+
+
+def grouped[KeyT, T](pairs: Iterable[tuple[KeyT, T]]) -> dict[KeyT, list[T]]:
+    """Return the values of each key, in the order of their occurrence."""
+    groups: dict[KeyT, list[T]] = {}
+    for key, value in pairs:
+        groups.setdefault(key, []).append(value)
+    return groups
 
 
 def shortened(text: str, limit: int = 48) -> str:

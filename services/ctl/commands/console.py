@@ -39,10 +39,10 @@ async def console(
     """
     settings = session.suite.settings
     endpoint = _first_that_listens(await session.suite.current() or session.suite.nodes, session.suite.timeout_s)
-    url = f"{'https' if settings is not None and settings.tls_enabled else 'http'}://{endpoint}/"
+    url = f"{'https' if settings.tls_enabled else 'http'}://{endpoint}/"
     session.show(lambda: [line("console: ", strong(url))], {"url": url})
     if browser:
-        open_signed_in(url, "" if settings is None else settings.token_for(endpoint))
+        open_signed_in(url, settings.token_for(endpoint))
 
 
 def _first_that_listens(nodes: tuple[NodeAddress, ...], timeout_s: float) -> str:

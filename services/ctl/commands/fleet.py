@@ -17,7 +17,7 @@ from services.ctl.command import command
 from services.ctl.commands.registry.requests import OwnerOption
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
-from services.ctl.prompt import can_ask, confirm
+from services.ctl.prompt import can_ask, require_consent
 from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import Line, columns, indent, line, strong, wrapped
 from services.shared.runtime.config.values import read_text
@@ -84,8 +84,7 @@ async def apply(
         if plan:
             session.show_progress(line(f"To apply only this plan, add --etag {planned.etag}"))
             return Exit.WRONG
-        if not confirm("Apply this?"):
-            raise CtlError("nothing was changed", Exit.REFUSED)
+        require_consent("Apply this?")
         request.validate_only, request.etag = False, planned.etag
     with continues("the file may still be applied, as a whole; --plan shows whether it was"):
         applied = await _send(session, request, file)

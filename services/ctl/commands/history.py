@@ -296,8 +296,7 @@ async def _names_for_text(session: CommandSession[History]) -> dict[str, str]:
 
 
 async def _show_one(session: CommandSession[History], recovery_id: str, *, watch: bool, full: bool) -> Exit:
-    settings = session.suite.settings
-    trace_url = "" if settings is None else settings.trace_url
+    trace_url = session.suite.settings.trace_url
 
     def show(recovery: pb.Recovery) -> None:
         view = partial(recovery_lines, recovery, trace_url) if full else partial(summary_lines, recovery)

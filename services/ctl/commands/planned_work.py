@@ -32,7 +32,7 @@ from services.ctl.client import PLANNED_WORK
 from services.ctl.command import command
 from services.ctl.commands.cluster import UndoSettingsOption, offer_undoing
 from services.ctl.confirmation import confirm_plan, dry_run
-from services.ctl.failure import CtlError, Exit
+from services.ctl.failure import CtlError, Exit, usage_errors
 from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask
 from services.ctl.session import CommandSession, continues, requester
@@ -359,10 +359,8 @@ async def set_drill(
     request = pb.SetDrillRequest(
         cluster=cluster, weekly=weekly, successor=successor and parse_endpoint(successor), owner=requester()
     )
-    try:
+    with usage_errors("--at "):
         request.begin_time.FromDatetime(parse_time(at))
-    except ValueError as error:
-        raise CtlError(f"--at {error}", Exit.USAGE) from None
     await _Work(session).complete(request)
 
 

@@ -15,7 +15,7 @@ from services.ctl.arguments import OnlyClusterArgument, ReasonOption, parse_requ
 from services.ctl.client import ANALYSIS, HEALTH, TOPOLOGY, Suite, expected_epoch, get_health
 from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
-from services.ctl.prompt import can_ask, confirm
+from services.ctl.prompt import can_ask, require_consent
 from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import enum_word, good, line
 from services.shared.runtime.clock import monotonic_s
@@ -216,5 +216,4 @@ async def _apply(
 def _confirm(session: PreflightSession) -> None:
     if not can_ask(session.output):
         raise CtlError("nothing was changed: add --yes, or answer at a terminal", Exit.USAGE)
-    if not confirm("Make these changes?"):
-        raise CtlError("nothing was changed", Exit.REFUSED)
+    require_consent("Make these changes?")

@@ -23,8 +23,9 @@ from primacy.recovery.v1.health_pb2 import (
     PreviewProxysqlResponse,
 )
 
-from services.ctl.arguments import NodeArgument, parse_node, parse_seconds, password_of
+from services.ctl.arguments import NodeArgument, parse_address, parse_node, parse_seconds, password_of
 from services.ctl.client import DISCOVERY, HEALTH, Suite, known_nodes
+from services.ctl.client_settings import ClientSettings
 from services.ctl.command import OptionGroup, Output, command
 from services.ctl.failure import CtlError, Exit, file_errors
 from services.ctl.output import OutputFormat, json_line
@@ -45,9 +46,7 @@ from services.ctl.views.haproxy import (
 )
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.config.nodes import Service
-from services.shared.runtime.config.values import parse_host_port
 from services.shared.topology.key import key_of
-lazy from services.ctl.client_settings import ClientSettings
 lazy from services.ctl.enrollment import enroll_file, parse_token
 lazy from services.ctl.systemd import has_unit, systemctl
 lazy from services.ctl.views.proxysql import preview_lines
@@ -118,7 +117,7 @@ class RouterOptions(OptionGroup):
         ] = USER,
     ) -> RouterOptions:
         parse_seconds(max_lag)
-        _check_endpoint(listen.replace("*", "0"))  # HAProxy's word for all interfaces.
+        parse_address(listen.replace("*", "0"))  # HAProxy's word for all interfaces.
         return cls(clusters, listen, relay_port, max_lag, site, state_file, user)
 
     def configuration(self, gateways: Gateways, clusters: Sequence[RoutedCluster]) -> str:
@@ -288,7 +287,7 @@ async def haproxy(
     the output of `primacy router haproxy-script`. It then follows the gateways, also to servers that are added later.
     """
     for endpoint in gateway or ():
-        _check_endpoint(endpoint)
+        parse_address(endpoint)
     if (certificate is None and token_file is None) is not (ca_file is None):
         raise CtlError("--ca-file and one of --token-file and --certificate must be used together", Exit.USAGE)
     if gateway:
@@ -327,7 +326,7 @@ async def proxysql(
 
     A node reads its rows, and matches them with the members of the clusters. Nothing is changed.
     """
-    _check_endpoint(endpoint)
+    parse_address(endpoint)
     request = PreviewProxysqlRequest(endpoint=endpoint, user=user, hostgroups=hostgroups, addresses=address)
     request.password = password_of(user, password_file, "this command needs --password-file")
     response = await session.suite.first(HEALTH.call(lambda stub: stub.PreviewProxysql, request))
@@ -345,13 +344,6 @@ async def forget(
     """
     response = await session.suite.first(HEALTH.call(lambda stub: stub.ForgetRouter, ForgetRouterRequest(name=name)))
     session.show(lambda: [line(f"The router {name} is forgotten.")], response)
-
-
-def _check_endpoint(endpoint: str) -> None:
-    try:
-        parse_host_port(endpoint)
-    except ValueError as error:
-        raise CtlError(str(error), Exit.USAGE) from None
 
 
 async def _clusters_and_gateways(suite: Suite, names: Sequence[str]) -> tuple[list[RoutedCluster], tuple[str, ...]]:

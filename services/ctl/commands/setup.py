@@ -477,7 +477,7 @@ async def invite(
     a node gives access to the MySQL passwords.
     """
     settings = session.suite.settings
-    if settings is None or not settings.tls_enabled:
+    if not settings.tls_enabled:
         problem = "run this as root on a node that `primacy init` or `primacy join` has set up"
         without_tls = "; for a node without TLS, as of `primacy up`, use `primacy router haproxy`" if router else ""
         raise CtlError(problem + without_tls, Exit.REFUSED)
@@ -521,7 +521,6 @@ async def _invite(
     suite: Suite, kind: str, expires: str, user: str = "", role: str = ""
 ) -> tuple[str, registry_pb2.JoinToken]:
     """Return a new token of a kind in `REDEEMERS`, and the group's record of it."""
-    assert suite.settings is not None
     invitation = Invitation(kind, authority_pin(suite.settings.tls_files[0].read_bytes()))
     request = state_pb2.CreateJoinTokenRequest(
         request_id=str(uuid.uuid4()),

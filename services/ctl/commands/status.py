@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import ssl
 from collections.abc import Awaitable, Mapping, Sequence
 from typing import Annotated, Final, NotRequired, TypedDict
@@ -15,7 +16,7 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2
 
-from services.ctl.arguments import OnlyClusterArgument, WaitTimeoutOption, parse_seconds
+from services.ctl.arguments import OnlyClusterArgument, WaitTimeoutOption, parse_address, parse_seconds
 from services.ctl.client import (
     DISCOVERY,
     GET_STATUS,
@@ -24,17 +25,15 @@ from services.ctl.client import (
     blocked_findings,
     get_health,
     known_nodes,
-    load_ctl_settings,
     open_ctl_channel,
 )
+from services.ctl.client_settings import ClientSettings, read_client_settings
 from services.ctl.command import Output, command
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, TimeoutOption
 from services.ctl.text import Line, enum_code, good, line, section, warn, wrapped
 from services.shared.runtime.clock import monotonic_s, wall_now
 from services.shared.runtime.config.nodes import NodeAddress, Service
-from services.shared.runtime.config.values import parse_host_port
-lazy from services.ctl.client_settings import ClientSettings
 lazy from services.ctl.commands.findings import complete_advice, list_findings
 lazy from services.ctl.health_check import EXIT_CODES, SERVING, UNREACHABLE, grpc_health, http_health
 lazy from services.ctl.views.findings import blockers_lines, findings_lines, other_blockers_lines
@@ -48,9 +47,9 @@ lazy from services.ctl.views.status import (
 )
 
 
-async def _gateway_health(endpoint: str, timeout_s: float, settings: ClientSettings | None) -> str:
+async def _gateway_health(endpoint: str, timeout_s: float, settings: ClientSettings) -> str:
     tls = None
-    if settings is not None and settings.tls_enabled:
+    if settings.tls_enabled:
         authorities, key, certificate = settings.tls_files
         tls = ssl.create_default_context(cafile=str(authorities))
         tls.load_cert_chain(certificate, key)
@@ -279,23 +278,16 @@ def health(
 
     Exit code 0 if it is, 5 if it is not, 3 if the name is unknown, 4 if it does not respond.
     """
-    state = asyncio.run(_ask(_parse(endpoint), parse_seconds(timeout), name))
+    state = asyncio.run(_ask(parse_address(endpoint), parse_seconds(timeout), name))
     output.show([line(state)], {"endpoint": endpoint, "name": name, "state": state, "serving": state == SERVING})
     if state != SERVING:
         raise typer.Exit(EXIT_CODES[state])
 
 
 async def _ask(endpoint: str, timeout_s: float, name: str) -> str:
-    settings = load_ctl_settings()
+    settings = read_client_settings(os.environ)
     async with open_ctl_channel(endpoint, settings) as channel:
         over_grpc, over_http = await asyncio.gather(
             grpc_health(channel, timeout_s, name), _gateway_health(endpoint, timeout_s, settings)
         )
     return over_http if over_grpc == UNREACHABLE and not name else over_grpc
-
-
-def _parse(endpoint: str) -> str:
-    try:
-        return parse_host_port(endpoint)
-    except ValueError as error:
-        raise CtlError(str(error), Exit.USAGE) from None

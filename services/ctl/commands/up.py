@@ -20,7 +20,8 @@ import typer
 from primacy.recovery.v1 import recovery_pb2
 
 from services.ctl.arguments import parse_instance
-from services.ctl.client import RECOVERY, Suite, load_ctl_settings
+from services.ctl.client import RECOVERY, Suite
+from services.ctl.client_settings import read_client_settings
 from services.ctl.command import Output, command
 from services.ctl.commands.recoveries import ended
 from services.ctl.configuration import configured_mode, mistakes
@@ -198,7 +199,7 @@ def _absolute(path: Path | None) -> Path | None:
 
 def _run(addresses: Sequence[NodeAddress], specs: Sequence[ServiceSpec], mode: str, output: Output[UpEvent]) -> bool:
     """Run one node in this process, or several as its children; return False if one could not start."""
-    nodes, suite = node_specs(specs), Suite(addresses, _CALL_TIMEOUT_S, load_ctl_settings())
+    nodes, suite = node_specs(specs), Suite(addresses, _CALL_TIMEOUT_S, read_client_settings(os.environ))
     if len(nodes) > 1:
         has_started = asyncio.run(_supervise(nodes, suite, mode, output))
     else:
@@ -311,7 +312,7 @@ async def _print_progress(
 
 def _print_ready(suite: Suite, mode: str, output: Output[UpEvent]) -> None:
     nodes = ",".join(map(str, suite.nodes))
-    scheme = "https" if suite.settings is not None and suite.settings.tls_enabled else "http"
+    scheme = "https" if suite.settings.tls_enabled else "http"
     console = f"{scheme}://{suite.nodes[0].endpoint(Service.GATEWAY)}/"
     lines = [
         line(good("all services listen"), "; Ctrl-C stops them"),

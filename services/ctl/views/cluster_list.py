@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection, Sequence
 from typing import Final
 
@@ -17,6 +16,7 @@ from services.ctl.text import (
     columns,
     dim,
     endpoint_text,
+    grouped,
     line,
     strong,
     time_text,
@@ -45,10 +45,7 @@ def chosen_clusters(
         problems: Only clusters with findings, or without a primary.
         within: Only clusters with these ids; None = all.
     """
-    alarms = defaultdict(list)
-    for finding in findings:
-        if is_alarm(finding):
-            alarms[finding.cluster_id].append(finding)
+    alarms = grouped((finding.cluster_id, finding) for finding in findings if is_alarm(finding))
     entries = [
         (cluster, alarms.get(cluster.cluster_id, []))
         for cluster in clusters

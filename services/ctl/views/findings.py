@@ -5,7 +5,6 @@ The findings that a lost data centre or a failed source causes are summarised be
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Final
@@ -29,6 +28,7 @@ from services.ctl.text import (
     enum_code,
     enum_word,
     good,
+    grouped,
     indent,
     line,
     second_text,
@@ -39,7 +39,7 @@ from services.ctl.text import (
     warn,
     wrapped,
 )
-from services.shared.wording import and_more
+from services.shared.wording import first_few
 lazy from services.ctl.views.advice import advice_lines
 lazy from services.shared.topology.findings import code_for
 lazy from services.shared.topology.reading import STALE_AFTER
@@ -53,10 +53,13 @@ def blockers_lines(blocked: Sequence[recovery_pb2.BlockedFinding] | None, now: d
 
 
 def _blocked(entry: recovery_pb2.BlockedFinding, now: datetime) -> list[Line]:
-    since = f" for {age_text(entry.since_time, now)}" if entry.HasField("since_time") else ""
-    label = f" blocked{since}: "
+    label = f" blocked{_blocked_for(entry, now)}: "
     head = line(bad(code_for(entry.orchestrator_code)), " ", endpoint_text(entry.instance), label, blocker_name(entry))
     return [head, *indent(blocker_body(entry))]
+
+
+def _blocked_for(entry: recovery_pb2.BlockedFinding, now: datetime) -> str:
+    return f" for {age_text(entry.since_time, now)}" if entry.HasField("since_time") else ""
 
 
 def blocker_name(entry: recovery_pb2.BlockedFinding) -> Span:
@@ -107,11 +110,9 @@ def lost_center_lines(
 
 
 def _center(center: analysis_pb2.LostDataCenter, findings: Sequence[analysis_pb2.Finding]) -> list[Line]:
-    by_name: defaultdict[str, list[str]] = defaultdict(list)
-    for finding in findings:
-        if finding.lost_data_center == center.name:
-            by_name[_name(finding.kind)].append(endpoint_text(finding.instance))
-    rows = [(str(len(where)), bad(name), dim(_some(where))) for name, where in by_name.items()]
+    caused = (finding for finding in findings if finding.lost_data_center == center.name)
+    by_name = grouped((finding_name(finding), endpoint_text(finding.instance)) for finding in caused)
+    rows = [(str(len(where)), bad(name), dim(first_few(where, _NAMED))) for name, where in by_name.items()]
     return [line(bad("CRITICAL"), " ", strong(lost_center_text(center))), *indent(columns(rows))]
 
 
@@ -119,11 +120,6 @@ def lost_center_text(center: analysis_pb2.LostDataCenter) -> str:
     """Return a description of the loss, in one sentence."""
     counts = f"{center.unreachable_count} of {center.server_count}"
     return f"data centre {center.name} is lost: {counts} servers do not respond"
-
-
-def _some(where: Sequence[str]) -> str:
-    more = and_more(len(where) - _NAMED)
-    return ", ".join(where[:_NAMED]) + more
 
 
 FLAPS: Final = 4
@@ -148,9 +144,7 @@ def findings_lines(
         lost: Lost data centres; the findings that they cause are summarised below them.
         everything: Show the findings that follow from another one in full, too.
     """
-    by_instance = defaultdict(list)
-    for entry in blocked or ():
-        by_instance[endpoint_text(entry.instance)].append(entry)
+    by_instance = grouped((entry.instance, entry) for entry in blocked or ())
     lost = () if everything else lost
     shown = [
         finding
@@ -158,13 +152,11 @@ def findings_lines(
         if finding.kind != analysis_pb2.FINDING_KIND_NO_PROBLEM and not (lost and finding.lost_data_center)
     ]
     causes = set() if everything else {finding.instance for finding in shown if finding.actionable}
-    consequences = defaultdict(list)
-    for finding in shown:
-        consequences[_caused_by(finding, causes)].append(finding)
+    consequences = grouped((_caused_by(finding, causes), finding) for finding in shown)
     body = lost_center_lines(lost, findings)
     for finding in consequences.pop("", []):
         following = consequences.pop(finding.instance, []) if finding.actionable else []
-        advice = _blockers(finding, by_instance[endpoint_text(finding.instance)], now) or advice_lines(finding.advice)
+        advice = _blockers(finding, by_instance.get(finding.instance, ()), now) or advice_lines(finding.advice)
         body += [*finding_lines(finding, now), *indent([*_consequence_lines(following), *advice])]
     if blocked is None and findings:
         body += blockers_lines(None, now)
@@ -197,10 +189,8 @@ def _caused_by(finding: analysis_pb2.Finding, causes: Collection[str]) -> str:
 
 
 def _consequence_lines(findings: Sequence[analysis_pb2.Finding]) -> list[Line]:
-    by_name: defaultdict[str, list[str]] = defaultdict(list)
-    for finding in findings:
-        by_name[finding_name(finding)].append(finding.instance)
-    return [line(dim("causes "), bad(name), dim(f" on {_some(where)}")) for name, where in by_name.items()]
+    by_name = grouped((finding_name(finding), finding.instance) for finding in findings)
+    return [line(dim("causes "), bad(name), dim(f" on {first_few(where, _NAMED)}")) for name, where in by_name.items()]
 
 
 def _blockers(
@@ -342,8 +332,7 @@ def _explanation_body(explanation: analysis_pb2.Explanation, blocked: Blocked, n
 
 
 def _conclusion(entry: recovery_pb2.BlockedFinding, now: datetime) -> list[Line]:
-    since = f" for {age_text(entry.since_time, now)}" if entry.HasField("since_time") else ""
-    head = line(warn(f"Blocked{since}"), " (", blocker_name(entry), f"): {entry.reason}")
+    head = line(warn(f"Blocked{_blocked_for(entry, now)}"), " (", blocker_name(entry), f"): {entry.reason}")
     return [head, *advice_lines(entry.advice)]
 
 
@@ -412,7 +401,7 @@ def _rules(rules: Sequence[analysis_pb2.RuleTrace]) -> TreeLine:
         return tree_line(dim(_NOT_ASKED))
     deciding = next((rule for rule in rules if rule.decides), None)
     outcome = (
-        line(strong(_kind(deciding)), f": decided by rule {deciding.number}") if deciding else good("none applies")
+        line(strong(_name(deciding.kind)), f": decided by rule {deciding.number}") if deciding else good("none applies")
     )
     return tree_line(line("rules: ", outcome), [_rule(rule) for rule in rules])
 
@@ -422,11 +411,7 @@ def _rule(rule: analysis_pb2.RuleTrace) -> TreeLine:
         outcome = strong("decides")
     else:
         outcome = warn("applies, but an earlier rule has decided") if rule.holds else dim("does not apply")
-    return tree_line(line(f"{rule.number} {_kind(rule)}: ", outcome), _conditions(rule))
-
-
-def _kind(rule: analysis_pb2.RuleTrace) -> str:
-    return enum_word(analysis_pb2.FindingKind, rule.kind)
+    return tree_line(line(f"{rule.number} {_name(rule.kind)}: ", outcome), _conditions(rule))
 
 
 def _conditions(trace: analysis_pb2.RuleTrace) -> Iterator[Cell]:
@@ -475,6 +460,5 @@ def _blocker_branches(blocked: Blocked | None, now: datetime) -> TreeLine:
 
 
 def _blocker(entry: recovery_pb2.BlockedFinding, now: datetime) -> TreeLine:
-    since = f" for {age_text(entry.since_time, now)}" if entry.HasField("since_time") else ""
     gates = [_gates(entry.gates)] if entry.gates else []
-    return tree_line(line(blocker_name(entry), since), [*blocker_body(entry), *gates])
+    return tree_line(line(blocker_name(entry), _blocked_for(entry, now)), [*blocker_body(entry), *gates])

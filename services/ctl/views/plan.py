@@ -25,6 +25,7 @@ from services.ctl.text import (
     enum_code,
     enum_word,
     good,
+    grouped,
     indent,
     line,
     one_screen,
@@ -101,23 +102,20 @@ def full_plan_hint(steps: Sequence[recovery_pb2.Step]) -> list[Line]:
 
 def steps_by_server(steps: Iterable[recovery_pb2.Step]) -> list[Line]:
     """Return the kinds of steps on each server, hook or store; those with the same steps share a line."""
-    kinds = _grouped((_where(step), step_word(step)) for step in steps if _where(step))
-    servers = _grouped((", ".join(words), where) for where, words in kinds.items())
+    kinds = _distinct_by_key((_where(step), step_word(step)) for step in steps if _where(step))
+    servers = _distinct_by_key((", ".join(words), where) for where, words in kinds.items())
     return [line(_some(names), ": ", words) for words, names in servers.items()]
 
 
 def steps_by_purpose(steps: Iterable[recovery_pb2.Step]) -> list[Line]:
     """Return a line for each purpose of the steps, with their servers."""
-    servers = _grouped((step.purpose or step.outcome, _where(step)) for step in steps)
+    servers = _distinct_by_key((step.purpose or step.outcome, _where(step)) for step in steps)
     return [line(_some(names), ": ", purpose) for purpose, names in servers.items()]
 
 
-def _grouped(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
+def _distinct_by_key(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
     """Return the distinct values of each key, in the order of their first occurrence."""
-    groups: dict[str, list[str]] = {}
-    for key, value in dict.fromkeys(pairs):
-        groups.setdefault(key, []).append(value)
-    return groups
+    return grouped(dict.fromkeys(pairs))
 
 
 def _some(names: Sequence[str]) -> str:
@@ -347,9 +345,7 @@ def apply_hint(report: analysis_pb2.PreflightResponse, cluster: str) -> list[Lin
 
 def fix_lines(plan: recovery_pb2.TopologyChange, report: analysis_pb2.PreflightResponse) -> list[Line]:
     """Return the planned fixes of a preflight and their price. Servers with the same statements share them."""
-    servers: dict[tuple[str, ...], list[str]] = {}
-    for step in plan.steps:
-        servers.setdefault(tuple(step.statements), []).append(endpoint_text(step.instance))
+    servers = grouped((tuple(step.statements), endpoint_text(step.instance)) for step in plan.steps)
     changes = (section(f"on {', '.join(names)}", _statements(statements)) for statements, names in servers.items())
     fixes = [report.fixes[step.instance] for step in plan.steps if step.instance in report.fixes]
     statements = " ".join(statement for step in plan.steps for statement in step.statements)
@@ -376,7 +372,7 @@ def restart_lines(
         report: The preflight after the changes of `plan`.
     """
     roll = line(f"  primacy roll {quoted(cluster)} -- ssh {{host}} sudo systemctl restart UNIT")
-    texts = _grouped(
+    texts = _distinct_by_key(
         (omitted.reason, endpoint_text(omitted.instance)) for omitted in filter(_is_by_hand, plan.left_out)
     )
     if texts:
@@ -403,9 +399,7 @@ def _is_by_hand(omitted: change_pb2.LeftOut) -> bool:
 
 
 def price_lines(variables: Iterable[str]) -> list[Line]:
-    by_price: dict[str, list[str]] = {}
-    for name in sorted(_PRICES.keys() & variables):
-        by_price.setdefault(_PRICES[name], []).append(name)
+    by_price = grouped((_PRICES[name], name) for name in sorted(_PRICES.keys() & variables))
     return [line(f"{', '.join(names)}: {price}") for price, names in by_price.items()]
 
 
@@ -420,10 +414,7 @@ def _fix_of(advice: analysis_pb2.PreflightAdvice) -> Hashable:
 
 def _grouped_by[T](items: Iterable[T], key: Callable[[T], Hashable]) -> list[list[T]]:
     """Return the items with equal keys, in the order of their first occurrence."""
-    groups: dict[Hashable, list[T]] = {}
-    for item in items:
-        groups.setdefault(key(item), []).append(item)
-    return list(groups.values())
+    return list(grouped((key(item), item) for item in items).values())
 
 
 def _entry_lines(findings: Sequence[analysis_pb2.PreflightAdvice], read: Sequence[str]) -> list[Line]:
@@ -575,8 +566,7 @@ def _outcome_lines(step: recovery_pb2.Step, head: Line) -> Sequence[Line]:
     elapsed = f" {duration_text(step.elapsed)}" if step.HasField("elapsed") else ""
     result = bad(step.error) if step.error else Span(step.outcome)
     details = [line(result)] if result.text not in ("", step.purpose) else []
-    remaining = [line(warn(f"remains: {statement}")) for statement in _terminated(step.remaining_statements)]
-    return [line(head, "  ", state, dim(elapsed)), *indent([*details, *remaining], by=5)]
+    return [line(head, "  ", state, dim(elapsed)), *indent(details, by=5), *remaining_lines(step)]
 
 
 def errant_lines(

@@ -182,8 +182,10 @@ def _without_domain(endpoints: Sequence[str], sentence: str) -> str:
     domain = next((suffix for suffix in suffixes if all(host.endswith(suffix) for host in hosts)), "")
     if not domain[-1:].isalpha():  # Addresses have no domain.
         return sentence
-    pattern = "|".join(("`[^`]*`", *map(re.escape, hosts)))
-    return re.sub(pattern, lambda match: match[0].removesuffix(domain), sentence)
+    parts = re.split("(`[^`]*`)", sentence)  # A pattern with the hosts would have to be compiled for each cluster.
+    for host in hosts:
+        parts[::2] = [part.replace(host, host.removesuffix(domain)) for part in parts[::2]]
+    return "".join(parts)
 
 
 def _group_lines(fleet: health_pb2.FleetHealth, now: datetime) -> list[Line]:

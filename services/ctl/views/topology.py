@@ -24,6 +24,7 @@ from services.ctl.text import (
     columns,
     dim,
     good,
+    grouped,
     indent,
     line,
     plain,
@@ -66,10 +67,7 @@ def by_cluster(snapshot: TopologySnapshot) -> list[tuple[Cluster | None, Sequenc
 def grow(instances: Mapping[InstanceKey, Instance], primary: InstanceKey | None) -> tuple[Branch, ...]:
     """Return the trees of a cluster: first that of the primary, then those of other roots, then replication loops."""
     placed: set[InstanceKey] = set()
-    below: dict[InstanceKey, list[InstanceKey]] = {}
-    for key in sorted(instances):
-        for source in _sources(instances[key], instances)[:1]:
-            below.setdefault(source, []).append(key)
+    below = grouped((source, key) for key in sorted(instances) for source in _sources(instances[key], instances)[:1])
 
     def branch(key: InstanceKey, parent: InstanceKey | None) -> Branch:
         placed.add(key)

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.read_only import parse_switch
+from services.shared.mysql.results import Row
 from services.shared.topology.channel import (
     ApplierWorker,
     BinlogPosition,
@@ -28,8 +29,6 @@ from services.shared.topology.channel import (
 )
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
-
-Row = Mapping[str, Any]
 
 _SELECT_HEARTBEATS: Final = (
     "SELECT s.CHANNEL_NAME AS channel, c.HEARTBEAT_INTERVAL AS period, s.COUNT_RECEIVED_HEARTBEATS AS heartbeats,"

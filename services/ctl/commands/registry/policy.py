@@ -29,7 +29,7 @@ from services.ctl.commands.registry.requests import (
     set_subject,
     suggesting_force,
 )
-from services.ctl.failure import CtlError, Exit
+from services.ctl.failure import CtlError, Exit, usage_errors
 from services.ctl.output import OutputFormat
 from services.ctl.prompt import can_ask
 from services.ctl.session import CommandSession, continues
@@ -82,17 +82,13 @@ _HELP_SECTIONS: Final = {
 
 
 def _duration(text: str) -> timedelta:
-    try:
+    with usage_errors():
         return parse_duration(text)
-    except ValueError as error:
-        raise CtlError(str(error), Exit.USAGE) from None
 
 
 def _size(text: str) -> int:
-    try:
+    with usage_errors():
         size = parse_size(text)
-    except ValueError as error:
-        raise CtlError(str(error), Exit.USAGE) from None
     if size >= 2**63:
         raise CtlError(f"{text[:20]} is too large", Exit.USAGE)
     return size
