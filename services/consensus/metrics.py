@@ -94,7 +94,7 @@ class CoreMetrics:
         for outgoing in output.messages:
             self._count_vote(outgoing)
         if output.lease is not None:
-            self._leased(now, output.lease)
+            self._leased(output.lease)
         if output.committed:
             self._committed(now, output.committed[-1].index)
         if output.snapshot_wanted:
@@ -180,7 +180,7 @@ class CoreMetrics:
             itself = leadership.role is RaftRole.LEADER
             self._leader_changes.add(1, {"reason": "itself" if itself else "other"})
 
-    def _leased(self, now: int, lease: LeaderLease) -> None:
+    def _leased(self, lease: LeaderLease) -> None:
         before, self._lease = self._lease, lease
         lapsed = lease.seq != before.seq or not lease.valid_until
         if before.valid_until and lapsed:

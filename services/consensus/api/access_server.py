@@ -9,15 +9,13 @@ from primacy.consensus.v1 import access_pb2 as pb
 from primacy.consensus.v1 import access_pb2_grpc, registry_pb2
 
 from services.consensus.api.registry_requests import KINDS, put_from_request, remove_from_request
-from services.consensus.api.registry_server import read_registry
+from services.consensus.api.registry_server import read_registry, with_origin
 from services.consensus.app import ConsensusApp
 from services.consensus.core.errors import KeyRefused
 from services.consensus.core.state.registry import Item, Registry
 from services.consensus.core.state.trust import certificates
 from services.consensus.member_trust import MemberTrust
 from services.shared.runtime.rpc.paging import page_of
-from services.shared.runtime.security.callers import current_caller
-from services.shared.runtime.system import new_uuid
 
 
 class AccessServicer(access_pb2_grpc.AccessServiceServicer):
@@ -55,7 +53,7 @@ class AccessServicer(access_pb2_grpc.AccessServiceServicer):
         self, request: pb.RevokeCertificateRequest, context: Any
     ) -> pb.RevokeCertificateResponse:
         self._app.require_leader()
-        signer = (await read_registry(self._app, linearizable=True, min_index=0)).get("signer", request.key_id)
+        signer = (await read_registry(self._app)).get("signer", request.key_id)
         is_of_member = signer is not None and signer.value.member_id in self._trust.member_ids
         if is_of_member or (request.key_id and request.key_id == self._trust.of_api.own_key_id):
             raise KeyRefused(request.key_id, "it belongs to a member; `primacy node remove` ends that one's access")
@@ -76,25 +74,19 @@ class AccessServicer(access_pb2_grpc.AccessServiceServicer):
         return pb.ListJoinTokensResponse(join_tokens=page, next_page_token=token)
 
     async def _put(self, kind: str, request: Any) -> Any:
-        return (await self._app.ask(Item, put_from_request(KINDS[kind], _with_defaults(request)))).value
+        return (await self._app.ask(Item, put_from_request(KINDS[kind], with_origin(request)))).value
 
     async def _remove(self, kind: str, request: Any) -> Any:
-        return (await self._app.ask(Item, remove_from_request(KINDS[kind], _with_defaults(request)))).value
+        return (await self._app.ask(Item, remove_from_request(KINDS[kind], with_origin(request)))).value
 
     async def _registry(self, request: Any) -> Registry:
         linearizable = request.consistency == registry_pb2.READ_CONSISTENCY_LINEARIZABLE
-        return await read_registry(self._app, linearizable=linearizable, min_index=0)
+        return await read_registry(self._app, linearizable=linearizable)
 
     async def _page(self, kind: str, request: Any) -> tuple[Sequence[Any], str]:
         items = (await self._registry(request)).all(kind)
         page, token = page_of(items, lambda item: (item.key,), request.page_size, request.page_token)
         return [item.value for item in page], token
-
-
-def _with_defaults(request: Any) -> Any:
-    request.request_id = request.request_id or str(new_uuid())
-    request.owner = request.owner or current_caller().name
-    return request
 
 
 def _without_digest(token: registry_pb2.BearerToken) -> registry_pb2.BearerToken:

@@ -24,7 +24,7 @@ Refusal = pb.WriteDeclarationsResponse.Refusal
 
 async def write_declarations(app: ConsensusApp, request: pb.WriteDeclarationsRequest) -> pb.WriteDeclarationsResponse:
     """Commit a request, or return why its items are refused."""
-    registry = await read_registry(app, linearizable=True, min_index=0)
+    registry = await read_registry(app)
     command = WriteDeclarations(
         origin=Origin("", request.owner, request.reason),
         fencing_token=request.fencing_token,

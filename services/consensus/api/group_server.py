@@ -83,12 +83,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         member = replace(convert.with_id(given["member"], given["request_id"]), auto_promote=request.auto_promote)
         with self._binding_id(request):
             done = await self._changes.add(member, force=request.force, validate_only=request.validate_only)
-        return pb.AddMemberResponse(
-            members=convert.members_to_proto(done.configuration),
-            configuration_index=done.index,
-            member_id=member.member_id,
-            warnings=done.warnings,
-        )
+        return pb.AddMemberResponse(member_id=member.member_id, **_changed_to_proto(done))
 
     async def PromoteMember(self, request: pb.PromoteMemberRequest, context: Any) -> pb.PromoteMemberResponse:
         member_id = fields_from_request(request, member_id=convert.member_id_from_request)["member_id"]

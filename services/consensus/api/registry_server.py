@@ -11,6 +11,7 @@ import itertools
 import sys
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -64,7 +65,7 @@ from services.shared.runtime.system import new_uuid
 from services.shared.topology.key import is_endpoint
 
 
-async def read_registry(app: ConsensusApp, *, linearizable: bool, min_index: int) -> Registry:
+async def read_registry(app: ConsensusApp, *, linearizable: bool = True, min_index: int = 0) -> Registry:
     """Return the registry as this member has applied it.
 
     Args:
@@ -171,13 +172,17 @@ class KnownServers:
         self._endpoint = endpoint
         self._open_channel = open_channel
 
+    @asynccontextmanager
+    async def _discovery(self) -> AsyncIterator[discovery_pb2_grpc.DiscoveryServiceAsyncStub]:
+        async with self._open_channel(self._endpoint) as channel:
+            yield discovery_pb2_grpc.DiscoveryServiceStub(channel)
+
     async def require(self, instances: Iterable[str] = (), cluster_id: str = "") -> None:
         """Raise `InstanceUnknown` or `ClusterUnknown` unless servers and cluster are known."""
         asked = list(instances)
         if not self._endpoint or not (asked or cluster_id):
             return
-        async with self._open_channel(self._endpoint) as channel:
-            stub = discovery_pb2_grpc.DiscoveryServiceStub(channel)
+        async with self._discovery() as stub:
             for endpoint in asked:
                 request = discovery_pb2.GetInstanceRequest(instance=endpoint)
                 if await _is_missing(stub.GetInstance(request, timeout=_DISCOVERY_TIMEOUT_S)):
@@ -191,11 +196,8 @@ class KnownServers:
         """Return the id of a cluster, given its alias or a member; raise `ClusterUnknown`, `DependencyUnavailable`."""
         if not self._endpoint:
             raise ClusterUnknown(name)
-        async with self._open_channel(self._endpoint) as channel:
-            stub, wanted = (
-                discovery_pb2_grpc.DiscoveryServiceStub(channel),
-                discovery_pb2.GetClusterRequest(cluster=name),
-            )
+        wanted = discovery_pb2.GetClusterRequest(cluster=name)
+        async with self._discovery() as stub:
             try:
                 response = await stub.GetCluster(wanted, timeout=_DISCOVERY_TIMEOUT_S)
             except grpc.aio.AioRpcError as error:
@@ -208,11 +210,8 @@ class KnownServers:
         """Return the only server of a cluster; None if it has several, or if discovery does not know or respond."""
         if not self._endpoint:
             return None
-        async with self._open_channel(self._endpoint) as channel:
-            stub, request = (
-                discovery_pb2_grpc.DiscoveryServiceStub(channel),
-                discovery_pb2.GetTopologyRequest(cluster=name),
-            )
+        request = discovery_pb2.GetTopologyRequest(cluster=name)
+        async with self._discovery() as stub:
             response = await response_or_none(stub.GetTopology(request, timeout=_DISCOVERY_TIMEOUT_S))
         servers = [] if response is None else list(response.snapshot.instances)
         return servers[0] if len(servers) == 1 else None
@@ -296,6 +295,13 @@ def _resolve_alias(app: ConsensusApp, request: Any) -> str:
     return ""
 
 
+def with_origin(request: Any) -> Any:
+    """Return a write request, which gets a new ID, and its caller as the owner, unless it has them."""
+    request.request_id = request.request_id or str(new_uuid())
+    request.owner = request.owner or current_caller().name
+    return request
+
+
 def _set_cluster(request: Any, cluster_id: str) -> None:
     scope = getattr(request, "policy", request)
     setattr(scope, cluster_field(scope), cluster_id)
@@ -327,8 +333,7 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
                 _set_cluster(request, await self._servers.cluster_id_of(name))
             if method.lists:
                 return await self._list(method, request)
-            request.request_id = request.request_id or str(new_uuid())
-            request.owner = request.owner or current_caller().name
+            request = with_origin(request)
             if method.kind.name == POLICY:
                 return await self._change_policy(method, request)
             return method.response(**{method.field: (await self._change(method, request)).value})
@@ -375,7 +380,7 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
             policy = registry_pb2.Policy.FromString(command.data)
             require_supported(policy, self._app.loop.machine.group.version)
             if has_strict_timeout(policy):
-                check_strict_timeout(policy, await read_registry(self._app, linearizable=True, min_index=0))
+                check_strict_timeout(policy, await read_registry(self._app))
         instances, cluster_id = subjects_of(item_from_request(kind, request, kind.key))
         if (instances or cluster_id) and not request.force:
             published = self._app.loop.machine.directory.get(cluster_id) is not None

@@ -74,7 +74,7 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
         """Record the signer of a node that has founded or restored the group: it leads at its first invitation."""
         self._app.require_leader()
         signer = self._trust.own_signer(self._app.identity.member_id)
-        if signer is not None and (registry := await self._newest()).get("signer", signer.key_id) is None:
+        if signer is not None and (registry := await read_registry(self._app)).get("signer", signer.key_id) is None:
             for revocation in tuple(revocations_of(registry, {signer.member_id}, "the node has a new authority")):
                 await self._app.ask(
                     Item, replace(revocation, origin=replace(revocation.origin, request_id=str(new_uuid())))
@@ -82,13 +82,13 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
             await self._app.ask(Item, record_from_request(signer, Origin(str(new_uuid()), signer.node)))
 
     async def GetJoinToken(self, request: pb.GetJoinTokenRequest, context: Any) -> pb.GetJoinTokenResponse:
-        token = _join_token(await self._newest(), request.digest)
+        token = _join_token(await read_registry(self._app), request.digest)
         self._trust.refresh()  # The client that has redeemed the token calls this member next.
         return pb.GetJoinTokenResponse(join_token=token.value)
 
     async def RedeemJoinToken(self, request: pb.RedeemJoinTokenRequest, context: Any) -> pb.RedeemJoinTokenResponse:
         self._app.require_leader()
-        registry, kind = await self._newest(), request.WhichOneof("issued")
+        registry, kind = await read_registry(self._app), request.WhichOneof("issued")
         stored = _join_token(registry, request.digest)
         _check_key(registry, request.key_id, request.certificate.names)
         record = kind and record_from_request(getattr(request, kind), Origin(str(new_uuid()), stored.owner))
@@ -102,7 +102,7 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
         self, request: pb.RecordCertificateRequest, context: Any
     ) -> pb.RecordCertificateResponse:
         self._app.require_leader()
-        _check_key(await self._newest(), request.certificate.key_id, request.certificate.names)
+        _check_key(await read_registry(self._app), request.certificate.key_id, request.certificate.names)
         origin = Origin(convert.uuid_from_request(request.request_id, "request_id"), current_caller().name)
         await self._app.ask(Item, record_from_request(request.certificate, origin))
         return pb.RecordCertificateResponse()
@@ -110,9 +110,6 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
     async def WatchTrust(self, request: pb.WatchTrustRequest, context: Any) -> AsyncIterator[pb.WatchTrustResponse]:
         async for message in self._trust.watch():
             yield message
-
-    async def _newest(self) -> Registry:
-        return await read_registry(self._app, linearizable=True, min_index=0)
 
     async def AddAuditRecords(self, request: pb.AddAuditRecordsRequest, context: Any) -> pb.AddAuditRecordsResponse:
         await self._audit.add(request.records)

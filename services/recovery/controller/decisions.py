@@ -101,13 +101,12 @@ class Decisions:
 
     def _known_about(self, cluster_id: str, *, durability_differs: bool = False) -> DecisionInput:
         state = self._state
-        running = state.open_record(cluster_id)
         cluster = self._node.cluster(cluster_id, self._topology(cluster_id))
         findings = self._findings_by_cluster().get(cluster_id, ())
         return DecisionInput(
             cluster,
             [mark_passive_co_primary(finding, cluster.snapshot, cluster.record) for finding in findings],
-            running.recovery if running is not None else None,
+            state.open_recovery(cluster_id),
             utc_now(),
             state.gate_time(cluster_id),
             durability_differs,

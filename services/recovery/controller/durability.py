@@ -173,8 +173,8 @@ class DurabilityKeeper:
 
     def _is_copying(self, cluster_id: str) -> bool:
         """Return whether a recovery is copying a server, which may take hours."""
-        record = self._state.open_record(cluster_id)
-        copy = record.recovery.last_step(StepKind.COPY) if record else None
+        running = self._state.open_recovery(cluster_id)
+        copy = running.last_step(StepKind.COPY) if running else None
         return copy is not None and not copy.state.ended
 
     async def _check_and_schedule(self, cluster_id: str) -> None:
@@ -216,8 +216,8 @@ class DurabilityKeeper:
         event_count = self._state.recovery_events[primary.cluster_id]
         if known.primary.reading.has_failed or known.primary.stalled:
             return False
-        if record := self._state.open_record(primary.cluster_id):
-            await self._preempt_copy(known, record.recovery.failed)
+        if running := self._state.open_recovery(primary.cluster_id):
+            await self._preempt_copy(known, running.failed)
             return False
         situation = await with_configuration(known, self._node.executor)
         is_current = event_count == self._state.recovery_events[primary.cluster_id]

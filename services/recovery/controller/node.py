@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final
 
 from primacy.consensus.v1.registry_pb2 import Downtime, DurabilityState
@@ -28,14 +28,16 @@ from services.recovery.ports import (
     Consensus,
     Executor,
     JournalRefused,
+    JournalUnavailable,
     RecoveryLease,
     Refresh,
     SideEffectHandlers,
     Unpin,
 )
 from services.shared.registry.items import Scope
-from services.shared.runtime.clock import monotonic_s, utc_now
-from services.shared.runtime.errors import DependencyUnavailable, NoLeader, NotLeader
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.errors import DependencyUnavailable, NoLeader, NotLeader, StaleFencingToken
+from services.shared.runtime.pacing import poll_until
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -67,9 +69,16 @@ async def await_valid_lease(guard: LeaseGuard) -> None:
 
 async def await_agent(server: InstanceKey, agents: Agents, timeout_s: float = _RECONNECT_S) -> None:
     """Wait until the agent of a server responds, or the time is over."""
-    deadline_s = monotonic_s() + timeout_s
-    while not agents.watches(server) and monotonic_s() < deadline_s:  # noqa: ASYNC110  Silence has no event.
-        await asyncio.sleep(_AGENT_POLL_S)
+    await poll_until(partial(agents.watches, server), timeout_s, _AGENT_POLL_S)
+
+
+@contextmanager
+def journal_errors_as_unavailable() -> Iterator[None]:
+    """Raise `DependencyUnavailable` instead of a failed write to the journal, so that a client repeats its request."""
+    try:
+        yield
+    except (LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken) as error:
+        raise DependencyUnavailable("consensus", str(error)) from None
 
 
 class PlanningTurns:
@@ -195,10 +204,7 @@ class RecoveryNode:
             if self._requested_recoveries(cluster_id) - earlier:
                 raise  # The command has tried a change. A repetition would hide why that has failed.
         readings = await self._probe(self.state.snapshot.members(cluster_id))
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_FEED_WAIT_S):
-                while not all(map(self._has_reading, readings)):  # noqa: ASYNC110  The feed has no event.
-                    await asyncio.sleep(_FEED_POLL_S)
+        await poll_until(lambda: all(map(self._has_reading, readings)), _FEED_WAIT_S, _FEED_POLL_S)
         return await check()
 
     def _requested_recoveries(self, cluster_id: str) -> set[str]:
@@ -258,6 +264,17 @@ class RecoveryNode:
                 raise NotLeader(leader.leader, leader.recovery_endpoint)
             raise NoLeader()
         self.require_clusters()
+
+    def require_token(self) -> int:
+        """Return the fencing token for a request that has passed `require_lease`, or raise `DependencyUnavailable`."""
+        if (token := self.token) is None:
+            raise DependencyUnavailable("recovery", "the lease has just ended")
+        return token
+
+    def require_ready(self) -> None:
+        """Raise `DependencyUnavailable` until this node also has the findings and the registry."""
+        if not self.state.ready:
+            raise DependencyUnavailable("recovery", "this node has not read the clusters yet")
 
     def require_clusters(self) -> None:
         """Raise `DependencyUnavailable` until this node has loaded the topology, the journal and the directory.

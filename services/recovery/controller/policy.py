@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Final
+from typing import Any, Final
 
 from primacy.consensus.v1 import registry_pb2 as pb
 
@@ -56,6 +56,12 @@ class _CachedTopology:
     result: TopologySnapshot
 
 
+def _as_observing(policy: Policy, **cause: Any) -> Policy:
+    """Return a policy in the mode `observe`, which then comes from `cause` and not from a stored policy."""
+    sources = {name: source for name, source in policy.sources.items() if name != "mode"}
+    return replace(policy, mode=Mode.OBSERVE, sources=sources, **cause)
+
+
 class Policies:
     """Computes the effective policy of a server, a cluster or the fleet, and checks which changes it allows."""
 
@@ -69,18 +75,15 @@ class Policies:
     def policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> Policy:
         """Return the policy of a cluster, or of an instance of it; without both, of all clusters."""
         policy = self.declared_policy(cluster_id, instance)
-        if (other := self._node_state.other_groups.get(cluster_id)) is None:
-            return policy
-        sources = {name: source for name, source in policy.sources.items() if name != "mode"}
-        return replace(policy, mode=Mode.OBSERVE, sources=sources, other_group=str(other))
+        other = self._node_state.other_groups.get(cluster_id)
+        return policy if other is None else _as_observing(policy, other_group=str(other))
 
     def declared_policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> Policy:
         """Return the policy that applies unless another group acts on the cluster."""
         policy = effective_policy(self._node_state.registry, cluster_id, instance, self._defaults)
         if self._node_state.has_shared_backend(cluster_id):
             # A switchover there would make the backend read-only, and then lose the lease that it needs to continue.
-            sources = {name: source for name, source in policy.sources.items() if name != "mode"}
-            return replace(policy, mode=Mode.OBSERVE, sources=sources, is_shared_backend=True)
+            return _as_observing(policy, is_shared_backend=True)
         return replace(policy, mode=Mode.OBSERVE) if self._node_state.awaits_policy(cluster_id) else policy
 
     @property
@@ -114,7 +117,7 @@ class Policies:
     def allows_changes(self, cluster_id: str, instance: InstanceKey) -> bool:
         return self.policy(cluster_id, instance).mode is Mode.ACT
 
-    def why_not_reconciled(self, primary: Instance) -> str:
+    def why_not_reconciled(self, primary: Instance, *, despite_drain: bool = False) -> str:
         """Return what blocks automatic changes of a server, such as a pause or a downtime; empty = nothing."""
         policy = self.policy(primary.cluster_id, primary.key)
         if policy.mode is not Mode.ACT:
@@ -123,7 +126,7 @@ class Policies:
             return f"recoveries are disabled by {author(switch.written)}"
         if (pause := self._node_state.pause_of(primary.cluster_id, utc_now())) is not None:
             return f"the cluster is paused by {pause.owner}"
-        if primary.downtime is not None:
+        if primary.downtime is not None and not (despite_drain and primary.downtime.is_drain):
             return f"{primary.key} is in downtime by {primary.downtime.owner}"
         return ""
 

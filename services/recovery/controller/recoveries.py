@@ -195,10 +195,10 @@ class Recoveries:
         return self._find_requested(request_id, digest)
 
     def _find_requested(self, request_id: str, digest: str) -> Recovery | None:
-        record = self._node.state.records.get(request_id)
-        if record is not None and record.recovery.request_digest != digest:
+        known = self._node.state.recovery(request_id)
+        if known is not None and known.request_digest != digest:
             raise RequestIdReused(request_id)
-        return None if record is None else record.recovery
+        return known
 
     def _end_registration(self, recovery_id: str) -> None:
         if (registration := self._requested.pop(recovery_id, None)) is not None:
@@ -233,8 +233,8 @@ class Recoveries:
         self._find_requested(recovery.recovery_id, recovery.request_digest)  # One may have come in during the planning.
         try:
             if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
-                other = self._node.state.open_record(recovery.cluster_id)
-                other_id = other.recovery.recovery_id if other else "about to be registered"
+                other = self._node.state.open_recovery(recovery.cluster_id)
+                other_id = other.recovery_id if other else "about to be registered"
                 is_own = recovery.recovery_id in self._requested
                 raise RecoveryOpen(recovery.cluster_id, recovery.recovery_id if is_own else other_id)
             self._housekeeping.discard(recovery.cluster_id)
@@ -250,11 +250,11 @@ class Recoveries:
 
     def running_copy(self, cluster_id: str) -> RunningCopy | None:
         """Return the open rebuild of a cluster, or None. Only the leader knows where its copy has begun."""
-        record = self._node.state.open_record(cluster_id)
-        if record is None or record.recovery.kind is not RecoveryKind.REBUILD:
+        running = self._node.state.open_recovery(cluster_id)
+        if running is None or running.kind is not RecoveryKind.REBUILD:
             return None
-        runner = self._running.get(record.recovery.recovery_id)
-        return RunningCopy(record.recovery.failed, None if runner is None else runner.donor_gtids)
+        runner = self._running.get(running.recovery_id)
+        return RunningCopy(running.failed, None if runner is None else runner.donor_gtids)
 
     async def purge_beside(self, purge: Recovery) -> Recovery | None:
         """Run a requested purge as a step of the open recovery of its cluster; None if there is none that admits it.
@@ -262,8 +262,8 @@ class Recoveries:
         The result describes only the purge, but has the ID of the recovery whose record has the step.
         """
         assert purge.change is not None
-        record = self._node.state.open_record(purge.cluster_id)
-        runner = None if record is None else self._running.get(record.recovery.recovery_id)
+        running = self._node.state.open_recovery(purge.cluster_id)
+        runner = None if running is None else self._running.get(running.recovery_id)
         if runner is None or (step := await runner.purge_beside(purge.change)) is None:
             return None
         return replace(
@@ -353,8 +353,8 @@ class Recoveries:
 
     async def _end_attachment(self, failover: Recovery) -> None:
         """Cancel a rejoin or a rebuild that blocks a requested failover, and wait for its end."""
-        record, task = self._node.state.open_record(failover.cluster_id), self._working.get(failover.cluster_id)
-        if record is not None and task is not None and record.recovery.kind.attaches:
+        running, task = self._node.state.open_recovery(failover.cluster_id), self._working.get(failover.cluster_id)
+        if running is not None and task is not None and running.kind.attaches:
             self.preempt(failover.cluster_id, f"{PREEMPTED_BY}{failover.failed}", promotes=True)
             await asyncio.wait([task], timeout=_PREEMPTION_S)
 
@@ -601,4 +601,4 @@ class SurveyPace:
 
 def is_short_change(recovery: Recovery) -> bool:
     """Return whether a recovery is a topology change for whose end other requests wait, such as a purge."""
-    return recovery.change is not None and recovery.change.kind in _SHORT_CHANGES
+    return recovery.change_kind in _SHORT_CHANGES

@@ -184,9 +184,8 @@ class Requests:
         self._policies.require(primary.cluster_id, primary.key)
         planned = await self.plan_on(cluster, kind, options, expected)
         if planned.refusal is not None or planned.successor is None:
-            reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             refusal = planned.refusal or PlanRefusal.NO_PROMOTION_CANDIDATE
-            raise PlanRefused(str(planned.failed), refusal, planned.refusal_reason, reasons)
+            raise PlanRefused(str(planned.failed), refusal, planned.refusal_reason, _candidate_reasons(planned))
         options = self._bind(planned, options, expected)
         if self._known_as(expected.successor) not in (None, planned.successor):
             reason = f"the plan has changed: {planned.successor} would be promoted, not {expected.successor}"
@@ -338,9 +337,7 @@ class Requests:
             return running.recovery
         # Errant transactions can be classified only after it is read-only, so the recovery decides about them.
         if primary is None or planned.refusal not in (None, PlanRefusal.QUARANTINED):
-            raise PlanRefused(
-                str(server.key), planned.refusal or PlanRefusal.PRIMARY_NOT_FOUND, planned.refusal_reason, {}
-            )
+            raise PlanRefused(str(server.key), planned.refusal or PlanRefusal.PRIMARY_NOT_FOUND, planned.refusal_reason)
 
         async def plan_as_discovered() -> Plan:
             return self._dry_run(replace(self._node.situation(server.key), kind=planned.kind, target=primary.endpoint))
@@ -396,7 +393,7 @@ class Requests:
         wait_s = deadline_s - monotonic_s()
         planned = await self.plan_rebuild(instance, cluster, primary_donor=primary_donor)
         if planned.refusal is not None:
-            raise PlanRefused(str(server.key), planned.refusal, planned.refusal_reason, {})
+            raise PlanRefused(str(server.key), planned.refusal, planned.refusal_reason)
         primary = self._state.primaries[cluster_id]
         recovery = requested_attachment(
             self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner
@@ -531,25 +528,23 @@ class Requests:
         superseded = why_superseded(finding, self._state.snapshot, self._state.primaries.get(finding.cluster_id))
         if superseded:
             raise NoActionableFinding(str(failed), superseded)
-        record = self._state.open_record(finding.cluster_id)
-        if record is not None and not record.recovery.kind.attaches:
-            raise RecoveryOpen(finding.cluster_id, record.recovery.recovery_id)
+        running = self._state.open_recovery(finding.cluster_id)
+        if running is not None and not running.kind.attaches:
+            raise RecoveryOpen(finding.cluster_id, running.recovery_id)
         situation = replace(self._node.situation(failed), kind=finding.recovery, options=options)
         _, planned = await self._confirmed_dry_run(situation)
         if planned.successor is None:
-            reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
-            raise NoPromotionCandidate(str(failed), planned.refusal_reason, reasons)
+            raise NoPromotionCandidate(str(failed), planned.refusal_reason, _candidate_reasons(planned))
         return finding, planned
 
     def _why_not(self, failed: InstanceKey, finding: Finding | None) -> str:
         """Return the message that explains to an operator why the requested recovery of a server cannot start."""
-        known = self._policies.topology().instances.get(failed)
-        if finding is not None:
-            way_out = finding.advice.text or "a person"
-            if known is not None and known.reading.last_seen_time is None:
-                way_out = f"{advised.failover(failed).text}, if it was the primary: it was never reached"
-            return f"no recovery exists for {finding.kind.code}; to resolve it: {way_out}"
-        return "no failure is confirmed"
+        if finding is None:
+            return "no failure is confirmed"
+        known, way_out = self._policies.topology().instances.get(failed), finding.advice.text or "a person"
+        if known is not None and known.reading.last_seen_time is None:
+            way_out = f"{advised.failover(failed).text}, if it was the primary: it was never reached"
+        return f"no recovery exists for {finding.kind.code}; to resolve it: {way_out}"
 
     async def plan(
         self, failed: InstanceKey, kind: RecoveryKind | None = None, target: InstanceKey | None = None
@@ -721,7 +716,9 @@ class Requests:
         recovery = replace(recovery, expected_epoch=epoch, request_digest=expected.request_digest)
         if plan.kind is ChangeKind.PURGE_BINARY_LOGS and (purged := await self._recoveries.purge_beside(recovery)):
             return purged
-        self._require_idle_cluster(plan)
+        if not plan.cluster_id:
+            raise InstanceUnknown(str(plan.instance))
+        self._state.require_idle(plan.cluster_id)
         return await self._recoveries.request(recovery, until_end=request.kind not in _LONG_CHANGES, wait_s=0)
 
     async def ensure(self, request: ChangeRequest) -> str:
@@ -746,15 +743,13 @@ class Requests:
             if not self._recoveries.ends_soon(cluster_id) or monotonic_s() >= deadline_s:
                 return plan
 
-    def _require_idle_cluster(self, plan: ChangePlan) -> None:
-        if not plan.cluster_id:
-            raise InstanceUnknown(str(plan.instance))
-        if (record := self._state.open_record(plan.cluster_id)) is not None:
-            raise RecoveryOpen(plan.cluster_id, record.recovery.recovery_id)
-
 
 def _with_options(attachment: Recovery, options: RecoveryOptions) -> Recovery:
     return attachment if options == RecoveryOptions() else replace(attachment, options=options)
+
+
+def _candidate_reasons(planned: Plan) -> dict[str, str]:
+    return {str(candidate.instance): candidate.reason for candidate in planned.candidates}
 
 
 def _is_refused(planned: Plan) -> bool:

@@ -44,8 +44,8 @@ class Rewinds:
             cluster, member = self._member(server)
             if member is None:
                 return _NO_MEMBER
-            running = self._node.state.open_record(cluster.cluster_id)
-            if running is None or running.recovery.failed != server or not running.recovery.kind.begins_with_freeze:
+            running = self._node.state.open_recovery(cluster.cluster_id)
+            if running is None or running.failed != server or not running.kind.begins_with_freeze:
                 if reason := why_no_rewind(member, self._node.policies.policy(cluster.cluster_id, server), utc_now()):
                     return reason
                 if cluster.primary is None or cluster.primary.state is not State.UNREAD:

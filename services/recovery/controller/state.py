@@ -26,6 +26,7 @@ from services.recovery.controller.stored_times import (
 from services.recovery.core.model.binary_logs import LogUsage
 from services.recovery.core.model.cluster.errant import ErrantContent
 from services.recovery.core.model.cluster.starts import Start
+from services.recovery.core.model.errors import RecoveryOpen
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.servers.option_files import OptionFile
@@ -591,6 +592,19 @@ class NodeState:
     def open_record(self, cluster_id: str) -> JournalRecord | None:
         about = map(self.records.__getitem__, self._about.get(cluster_id, ()))
         return next((record for record in about if record.open and record.recovery.cluster_id == cluster_id), None)
+
+    def open_recovery(self, cluster_id: str) -> Recovery | None:
+        record = self.open_record(cluster_id)
+        return None if record is None else record.recovery
+
+    def require_idle(self, cluster_id: str) -> None:
+        """Raise `RecoveryOpen` if a recovery runs in a cluster."""
+        if (running := self.open_recovery(cluster_id)) is not None:
+            raise RecoveryOpen(cluster_id, running.recovery_id)
+
+    def recovery(self, recovery_id: str) -> Recovery | None:
+        record = self.records.get(recovery_id)
+        return None if record is None else record.recovery
 
     def records_about(self, cluster_id: str, instance: InstanceKey) -> tuple[JournalRecord, ...]:
         """Return the journal records of the recoveries in a cluster, plus those elsewhere that involve `instance`."""

@@ -441,19 +441,20 @@ class StepExecutor:
     def _slot(self, key: InstanceKey) -> SessionSlot:
         return self._slots.setdefault(key, SessionSlot(self._adapter.lock()))
 
-    def running(self, key: InstanceKey) -> str:
+    def _session_of(self, key: InstanceKey) -> Session | None:
         slot = self._slots.get(key)
-        session = None if slot is None else slot.session
+        return None if slot is None else slot.session
+
+    def running(self, key: InstanceKey) -> str:
+        session = self._session_of(key)
         return "" if session is None else session.running
 
     def progress(self, key: InstanceKey) -> str:
-        slot = self._slots.get(key)
-        session = None if slot is None else slot.session
+        session = self._session_of(key)
         return "" if session is None else session.progress
 
     def interrupt(self, key: InstanceKey) -> None:
-        slot = self._slots.get(key)
-        session = None if slot is None else slot.session
+        session = self._session_of(key)
         if session is not None and session.running:
             self._fences.submit(self._end_statement, key, session.connection_id)
 

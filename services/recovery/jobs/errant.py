@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from dataclasses import replace
 from typing import Final, NoReturn
 
 from services.recovery.controller.loop import RecoveryApp
@@ -97,10 +96,9 @@ class ErrantTransactions:
         primary = situation.cluster.primary.reading if situation.cluster.primary is not None else None
         if primary is None or not can_inject_on_primary(situation.cluster):
             return False
-        subject = situation.subject
-        if subject.downtime is not None and subject.downtime.is_drain:  # Its undrain waits for the injection.
-            subject = replace(subject, downtime=None)
-        return not any(map(node.policies.why_not_reconciled, (primary, subject)))
+        why_not = node.policies.why_not_reconciled
+        # The undrain of a replica waits for the injection.
+        return not (why_not(primary) or why_not(situation.subject, despite_drain=True))
 
     async def _inject(self, request: ChangeRequest) -> None:
         """Request the injection of empty transactions. Planning it reads the servers and the transactions again."""

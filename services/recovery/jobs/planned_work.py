@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial
@@ -22,11 +22,12 @@ from primacy.recovery.v1.health_pb2 import ClusterHealth
 
 from services.recovery.controller.declarations.forgetting import Forgetting, ReleaseTerms
 from services.recovery.controller.loop import RecoveryApp
+from services.recovery.controller.node import journal_errors_as_unavailable
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRefused, ChangeRequest
 from services.recovery.core.model.errors import ObserveOnly, PlanRefused, RecoveryOpen, WorkRefused
 from services.recovery.core.model.planned_work import DrainedServer, Drill, PlannedWork, Roll
-from services.recovery.core.model.recovery import Precondition, Recovery, RecoveryOptions
+from services.recovery.core.model.recovery import Precondition, RecoveryOptions
 from services.recovery.core.model.servers.inventory import describe_restart_risk
 from services.recovery.core.model.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.core.model.software import Software
@@ -66,7 +67,6 @@ from services.shared.runtime.errors import (
     NoLeader,
     NotLeader,
     RecordChanged,
-    StaleFencingToken,
 )
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.instance import Instance
@@ -310,8 +310,7 @@ class PlannedWorkRequests:
                 raise WorkRefused(f"{endpoint} belongs to another cluster: retire it there first")
             is_copying = known is not None and known.responds and place.role_of(known) is not None
             if login is not None and not is_copying:
-                guard = self._node.lease.guard()
-                if guard is None:
+                if (guard := self._node.lease.guard()) is None:
                     raise DependencyUnavailable("recovery", "the lease has just ended")
                 progress.effects += await self._provision(
                     endpoint,
@@ -377,12 +376,8 @@ class PlannedWorkRequests:
         self._node.policies.require(cluster_id, joining)
         reading = await self._node.executor.read(members[0])
         primary = drains.require_single_server(self._node.situation(reading.key).with_readings([reading]))
-        try:
+        with journal_errors_as_unavailable(), suppress(EpochChanged):  # Another request may have been quicker.
             await self._app.publish(cluster_id, None, primary)
-        except EpochChanged:
-            pass  # Another request was quicker.
-        except (JournalUnavailable, JournalRefused, StaleFencingToken) as error:
-            raise DependencyUnavailable("consensus", str(error)) from None
 
     async def retire(
         self, endpoint: InstanceKey, terms: DrainOptions, wait: timedelta, *, undo_settings: bool, dry_run: bool
@@ -536,11 +531,10 @@ class PlannedWorkRequests:
 
     def _running(self, cluster_id: str) -> str:
         self._node.require_lease()
-        record = self._state.open_record(cluster_id)
-        if record is None:
+        if (recovery := self._state.open_recovery(cluster_id)) is None:
             return ""
-        recovery, progress = record.recovery, self._node.executor.progress(record.recovery.failed)
-        if recovery.change is not None and recovery.change.kind is ChangeKind.DRAIN_CLIENTS:
+        progress = self._node.executor.progress(recovery.failed)
+        if recovery.change_kind is ChangeKind.DRAIN_CLIENTS:
             return f"moving read traffic off {recovery.failed}" + (f": {progress}" if progress else "")
         if (copy := recovery.last_step(StepKind.COPY)) is not None and not copy.state.ended:
             progress = copy.outcome
@@ -600,13 +594,9 @@ class PlannedWorkRequests:
         return error and f"{move.request.instance} was not changed: {error}"
 
     async def _write(self, record: ClusterRecord, work: PlannedWork) -> None:
-        token = self._node.token
-        if token is None:
-            raise DependencyUnavailable("recovery", "the lease has just ended")
-        try:
+        token = self._node.require_token()
+        with journal_errors_as_unavailable():
             stored = await self._store.update_cluster(token, record, RecordUpdate(planned_work=work))
-        except (JournalUnavailable, JournalRefused, StaleFencingToken) as error:
-            raise DependencyUnavailable("consensus", str(error)) from None
         self._state.change_primaries([stored], first=False)
 
     # The input.
@@ -634,20 +624,15 @@ class PlannedWorkRequests:
             self._health.get(job.cluster_id),
             {blocked.instance: f"{blocked.reason}; {blocked.advice.text}" for blocked in waits},
             not node.policies.why_not_reconciled(primary),
-            self._recovery,
+            self._state.recovery,
             str(new_uuid()),
             dict(job.software),
             self._state.errant_content,
         )
 
-    def _recovery(self, recovery_id: str) -> Recovery | None:
-        record = self._state.records.get(recovery_id)
-        return None if record is None else record.recovery
-
     def _record(self, cluster: str) -> ClusterRecord:
         self._node.require_lease()
-        if not self._state.ready:
-            raise DependencyUnavailable("recovery", "this node has not read the clusters yet")
+        self._node.require_ready()
         record = self._state.primaries.get(cluster) or self._state.primaries.get(self._state.cluster_of(cluster))
         if record is None:
             raise WorkRefused(

@@ -21,7 +21,6 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.binary_logs import LogDisk, LogFile, LogUsage
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.operations import PurgeBinaryLogs
-from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.procedures.safety.binary_logs import (
     LOW_PERCENT,
     REACTION_S,
@@ -199,12 +198,11 @@ class BinaryLogs:
         return total
 
     def _why_not_now(self, server: Instance) -> str:
-        if server.downtime is not None and server.downtime.is_drain:  # A drained replica still logs every write.
-            server = replace(server, downtime=None)
-        running = self._state.open_record(server.cluster_id)
-        if running is not None and not (_is_purge(running.recovery) or running.recovery.admits_purge(server.key)):
-            return f"a {running.recovery.kind.value.replace('_', ' ')} of {running.recovery.failed} is running"
-        return self._node.policies.why_not_reconciled(server)
+        running = self._state.open_recovery(server.cluster_id)
+        if running and running.change_kind is not ChangeKind.PURGE_BINARY_LOGS and not running.admits_purge(server.key):
+            return f"a {running.kind.value.replace('_', ' ')} of {running.failed} is running"
+        # A drained replica still logs every write.
+        return self._node.policies.why_not_reconciled(server, despite_drain=True)
 
     def _last_failure(self, server: Instance) -> str:
         history = reversed(self._state.history_of(server.cluster_id))
@@ -225,10 +223,6 @@ class BinaryLogs:
         else:
             # The agent's next report shows the freed space. With the old one, a member might be given up needlessly.
             watch.retry_s, watch.earliest_s = _MIN_PAUSE_S, monotonic_s() + REPORT_S
-
-
-def _is_purge(recovery: Recovery) -> bool:
-    return recovery.change is not None and recovery.change.kind is ChangeKind.PURGE_BINARY_LOGS
 
 
 def _bytes_after(logs: Sequence[LogFile], position: BinlogPosition | None) -> int:

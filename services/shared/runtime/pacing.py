@@ -1,9 +1,9 @@
-"""Long work on the event loop, in slices: a large read must not delay a failover, a probe or a lease."""
+"""Long work and waits on the event loop, in slices: a large read must not delay a failover, a probe or a lease."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Generator, Iterable
+from collections.abc import AsyncIterator, Callable, Generator, Iterable
 from typing import Final
 
 from services.shared.runtime.clock import monotonic_s
@@ -33,3 +33,13 @@ async def finish_paced[T](stages: Generator[None, None, T]) -> T:
     async for _ in paced(run()):
         pass
     return results[0]
+
+
+async def poll_until(condition: Callable[[], bool], within_s: float, interval_s: float) -> bool:
+    """Wait for a condition that no event announces; return whether it was met in time."""
+    deadline_s = monotonic_s() + within_s
+    while not condition():
+        if monotonic_s() >= deadline_s:
+            return False
+        await asyncio.sleep(interval_s)
+    return True

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -33,6 +32,7 @@ from services.shared.group.record import Pause
 from services.shared.narration.work import describe_forgetting
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InstanceUnknown
+from services.shared.runtime.pacing import poll_until
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
@@ -191,7 +191,5 @@ class Forgetting:
 
     async def _until_unmonitored(self, keys: set[InstanceKey]) -> None:
         """Wait up to 1 s until forgotten servers leave the topology, so that they are not recorded again."""
-        with suppress(TimeoutError):  # A replica that still names one as its source brings it back.
-            async with asyncio.timeout(1):
-                while not keys.isdisjoint(self._state.snapshot.instances):  # noqa: ASYNC110  The feed has no event.
-                    await asyncio.sleep(AGAIN_S)
+        # A replica that still names one as its source brings it back.
+        await poll_until(lambda: keys.isdisjoint(self._state.snapshot.instances), 1, AGAIN_S)

@@ -14,21 +14,20 @@ from primacy.advice.v1.impact_pb2 import Impact
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.new_recoveries import adoption
+from services.recovery.controller.node import journal_errors_as_unavailable
 from services.recovery.controller.recoveries import is_short_change
 from services.recovery.core.model.change import ChangeRequest
-from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, RecoveryOpen
+from services.recovery.core.model.errors import DeclarationRefused, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.core.rules.decision.declarations import Declaration
-from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable
+from services.recovery.ports import ClusterStore
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
     ClusterUnknown,
-    DependencyUnavailable,
     DomainError,
     InstanceUnknown,
     RecordChanged,
-    StaleFencingToken,
 )
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.instance import Instance
@@ -87,13 +86,12 @@ class Records:
         while True:
             self.token()
             try:
-                return await attempt()
+                with journal_errors_as_unavailable():
+                    return await attempt()
             except (RecordChanged, RecoveryOpen) as error:
-                running = self._state.records.get(error.recovery_id) if isinstance(error, RecoveryOpen) else None
-                if utc_now() > deadline or (running is not None and not _is_housekeeping(running.recovery)):
+                running = self._state.recovery(error.recovery_id) if isinstance(error, RecoveryOpen) else None
+                if utc_now() > deadline or (running is not None and not _is_housekeeping(running)):
                     raise
-            except (LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken) as error:
-                raise DependencyUnavailable("consensus", str(error)) from None
             await asyncio.sleep(AGAIN_S)
 
     async def apply(
@@ -125,10 +123,7 @@ class Records:
 
     def token(self) -> int:
         self._node.require_lease()
-        token = self._node.token
-        if token is None:
-            raise DependencyUnavailable("recovery", "the lease has just ended")
-        return token
+        return self._node.require_token()
 
     def cluster_id(self, cluster: str) -> str:
         """Return the ID of a cluster given by ID, alias or a member's address, even if no server of it is monitored."""
@@ -156,8 +151,7 @@ class Records:
 
     def idle(self, record: ClusterRecord) -> ClusterRecord:
         """Return the record, or raise `RecoveryOpen`: while a recovery runs, only that recovery may change roles."""
-        if (running := self._state.open_record(record.cluster_id)) is not None:
-            raise RecoveryOpen(record.cluster_id, running.recovery.recovery_id)
+        self._state.require_idle(record.cluster_id)
         return record
 
     def require_unchanged(self, record: ClusterRecord) -> None:

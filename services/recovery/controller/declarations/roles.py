@@ -39,8 +39,8 @@ class Roles:
             record = self._records.record_of(cluster)
             until = advised.resume(cluster).that().text if pause.end_time is None else moment(pause.end_time)
             effects = [f"nothing is failed over, fenced or rejoined automatically until {until}"]
-            if (running := self._state.open_record(record.cluster_id)) is not None:
-                effects.append(f"recovery {running.recovery.recovery_id} is running, and continues")
+            if (running := self._state.open_recovery(record.cluster_id)) is not None:
+                effects.append(f"recovery {running.recovery_id} is running, and continues")
             return await self._records.apply(
                 record, Declaration(tuple(effects), RecordUpdate(pause=pause)), dry_run=dry_run
             )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import replace
 
 from services.recovery.controller.declarations.records import AGAIN_S, MAX_WAIT, Outcome, Records
@@ -11,7 +10,7 @@ from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.rules.decision import declarations
 from services.recovery.core.rules.decision.declarations import Declaration
 from services.shared.replication.upstreams import channel_of
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.pacing import poll_until
 from services.shared.topology.channel import UpstreamState
 
 
@@ -52,13 +51,11 @@ class Upstreams:
             return await self._records.apply(record, declaration, dry_run=dry_run)
 
         outcome = await self._records.confirmed(cluster, attempt)
-        deadline = utc_now() + MAX_WAIT
-        while outcome.record is not None and self._has_removed_upstream(outcome.record):
-            if utc_now() > deadline:
-                effect = f"{outcome.record.endpoint} still has it: the status shows why"
-                return replace(outcome, declaration=Declaration((*outcome.declaration.effects, effect)))
-            await asyncio.sleep(AGAIN_S)
-        return outcome
+        record, wait_s = outcome.record, MAX_WAIT.total_seconds()
+        if record is None or await poll_until(lambda: not self._has_removed_upstream(record), wait_s, AGAIN_S):
+            return outcome
+        effect = f"{record.endpoint} still has it: the status shows why"
+        return replace(outcome, declaration=Declaration((*outcome.declaration.effects, effect)))
 
     def _has_removed_upstream(self, record: ClusterRecord) -> bool:
         primary = self._state.snapshot.at(record.endpoint)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.model.change import ChangePlan
+from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.finding import GateState
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan, PromotionCandidate
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
@@ -241,6 +241,10 @@ class Recovery:
     @property
     def requested_successor(self) -> InstanceKey | None:
         return self.options.successor if self.options is not None else None
+
+    @property
+    def change_kind(self) -> ChangeKind | None:
+        return None if self.change is None else self.change.kind
 
     @property
     def maybe_promoted(self) -> frozenset[InstanceKey]:

@@ -448,13 +448,11 @@ def _build_situation(run: Run, failures: Failures) -> Situation:
 
 def plan_promotion(situation: Situation) -> Plan:
     """Plan a failover of the situation's kind."""
-    if situation.kind in (RecoveryKind.FORCED_FAILOVER, RecoveryKind.FORCED_TAKEOVER):
+    if situation.is_forced:
         return plan_forced_failover(situation)
-    return (
-        plan_co_primary_failover(situation)
-        if situation.kind is RecoveryKind.DEAD_CO_PRIMARY
-        else plan_failover(situation)
-    )
+    if situation.kind is RecoveryKind.DEAD_CO_PRIMARY:
+        return plan_co_primary_failover(situation)
+    return plan_failover(situation)
 
 
 def plan_failover(situation: Situation) -> Plan:

@@ -123,7 +123,7 @@ def _handle_during_recovery(running: Recovery, action: Action, inputs: DecisionI
         is_next = blocked is not None and blocked.blocker is BlockerKind.RECOVERY_OPEN
         # A running topology change may be the reason why a failover is refused, so even a refused failover cancels it,
         # unless it repairs a replica. If any other recovery is refused, the change may be the repair, and continues.
-        is_repair = running.change is not None and running.change.kind in _REPLICA_REPAIRS
+        is_repair = running.change_kind in _REPLICA_REPAIRS
         cancels_anyway = action.kind is not None and action.kind.counts_as_promotion and not is_repair
         if is_next and action.kind and (cancels_anyway or find_refusal(action, inputs) is None):
             decision.cancels_changes.append(action.server)

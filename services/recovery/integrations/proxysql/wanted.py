@@ -110,8 +110,8 @@ class WantedClusters:
         for endpoint in (record.endpoint, *(member.endpoint for member in record.members)):
             names.setdefault(state.snapshot.known_as(endpoint), set()).add(endpoint)
 
-        running = state.open_record(cluster_id)
-        is_replaced = running and running.recovery.kind in _REPLACING and running.recovery.failed in names[primary]
+        running = state.open_recovery(cluster_id)
+        is_replaced = running and running.kind in _REPLACING and running.failed in names[primary]
         status = OFFLINE_HARD if is_replaced else ONLINE if record.drain is None else OFFLINE_SOFT
         readable = self._readable.get(cluster_id, cluster_id, utc_now(), partial(Readers.of, state.snapshot, record))
         replicas, policy = readable.list_fit(DEFAULT_MAX_LAG).keys() - {primary}, self._policies.policy(cluster_id)

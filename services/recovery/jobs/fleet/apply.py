@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -31,8 +31,9 @@ from services.recovery.ports import FindCluster, FleetStore, JournalRefused, Jou
 from services.shared.registry.fleet_file import FleetFile, KeyPath, locate_mistakes, parse_fleet_file
 from services.shared.registry.items import DISCOVERING_POOL, FLEET
 from services.shared.registry.policy import Policy
-from services.shared.runtime.clock import monotonic_s, utc_now
+from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DependencyUnavailable, DomainError, FleetChanged, RecordChanged
+from services.shared.runtime.pacing import poll_until
 from services.shared.runtime.system import in_thread
 from services.shared.topology.key import InstanceKey
 
@@ -45,6 +46,8 @@ _DISCOVERING: Final = timedelta(minutes=15)
 """How long new clusters are only observed if the leader fails, and the file is not applied again."""
 _MAX_READ_CLUSTERS: Final = 20
 """Clusters whose servers are read to check a new durability."""
+
+_until: Final = partial(poll_until, within_s=_ARRIVAL_S, interval_s=AGAIN_S)
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,8 +104,7 @@ class FleetRequests:
     async def _apply_with_new_clusters(self, file: FleetFile, terms: Terms, planned: Difference) -> Impact:
         seed_ids: dict[InstanceKey, str] = {}
         await self._records.repeating(partial(self._store.mark_discovering, terms.owner, _DISCOVERING))
-        await _until(lambda: self._state.settled_ids is not None)
-        if self._state.settled_ids is None:
+        if not await _until(lambda: self._state.settled_ids is not None):
             raise DependencyUnavailable("consensus", "its changes do not reach this node")
         try:
             await self._discover(terms, planned.undiscovered, seed_ids)
@@ -149,8 +151,7 @@ class FleetRequests:
 
     async def _read_fleet(self) -> DeclaredFleet:
         """Return the state of this node, or raise `RecordChanged` if it lacks a committed item."""
-        if not self._state.ready:
-            raise DependencyUnavailable("recovery", "this node has not read the clusters yet")
+        self._records.app.node.require_ready()
         fleet = DeclaredFleet(self._state.registry, self._state.snapshot, dict(self._state.primaries))
         await self._store.write_declarations(self._request(fleet), ())
         return fleet
@@ -256,9 +257,3 @@ def _is_confirmed(difference: Difference, etag: str, planned: Difference | None)
 async def _refuse_mistakes(terms: Terms, mistakes: Sequence[tuple[KeyPath, str]]) -> None:
     if mistakes:
         raise await in_thread(locate_mistakes, terms.document, mistakes)
-
-
-async def _until(condition: Callable[[], bool]) -> None:
-    deadline_s = monotonic_s() + _ARRIVAL_S
-    while not condition() and monotonic_s() < deadline_s:  # noqa: ASYNC110 - the state has no signal
-        await asyncio.sleep(AGAIN_S)

@@ -169,7 +169,7 @@ class Verifier:
         state = self._node.state
         if not target and len(state.primaries) != 1:
             raise WorkRefused(f"there are {len(state.primaries)} clusters: name a cluster or a replica")
-        cluster = _cluster(self._node, state.cluster_of(target) or next(iter(state.primaries)))
+        cluster = self._node.cluster(state.cluster_of(target) or next(iter(state.primaries)))
         if not cluster.others:
             raise WorkRefused(f"{target or 'the cluster'} has no published primary with a replica")
         try:
@@ -213,7 +213,7 @@ class Verifier:
         policy_of = partial(node.policies.policy, cluster_id)
         if record is None or not rules.may_have_verification_work(record, node.state.snapshot, policy_of, now):
             return False
-        cluster = _cluster(node, cluster_id)
+        cluster = node.cluster(cluster_id)
         primary = cluster.primary.reading if cluster.primary is not None else None
         if primary is None or node.state.open_record(cluster_id) is not None:
             return any(verification.is_running for verification in record.planned_work.verifications)
@@ -254,7 +254,7 @@ class _Run:
 
     async def run(self) -> None:
         with closing(self._comparer):
-            while self._node.may_act and (cluster := _cluster(self._node, self._cluster_id)).record is not None:
+            while self._node.may_act and (cluster := self._node.cluster(self._cluster_id)).record is not None:
                 known = self.known(cluster)
                 if not (running := {key: known[key] for key in known if known[key].is_running}):
                     return
@@ -349,7 +349,7 @@ class _Run:
         comparison was cancelled or restarted meanwhile. It is kept in memory, and written to the cluster record only
         when a result changes or a checkpoint is due. Raise `ComparisonWaits` if that write must be retried.
         """
-        cluster = _cluster(self._node, self._cluster_id)
+        cluster = self._node.cluster(self._cluster_id)
         self._primary(cluster)
         known, stored = dict(self.known(cluster)), rules.get_recorded_verifications(cluster)
         known |= {key: verification for key, verification in advanced.items() if known.get(key) == before[key]}
@@ -376,10 +376,6 @@ def _following(tables: Sequence[Table], cursor: TableCursor) -> Table | None:
 
 def _of(replicas: Iterable[Member], known: Verifications) -> list[Verification]:
     return [known[member.record.endpoint] for member in replicas if member.record.endpoint in known]
-
-
-def _cluster(node: RecoveryNode, cluster_id: str) -> Cluster:
-    return node.cluster(cluster_id)
 
 
 async def _write(node: RecoveryNode, store: ClusterStore, cluster: Cluster, known: Verifications) -> bool:

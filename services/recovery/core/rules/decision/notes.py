@@ -122,7 +122,7 @@ def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecor
 
     A step causes drift as soon as it has begun, because its statement may have run even without a recorded result.
     """
-    change = recovery.change and recovery.change.kind
+    change = recovery.change_kind
     for step in (step for step in recovery.steps if step.state is not StepState.PLANNED):
         gtid_set = ",".join(operation.gtid for operation in step.get_operations(InjectEmpty))
         if step.kind is StepKind.COMPARE and step.state is StepState.DONE:
@@ -399,7 +399,7 @@ def _assign_final_roles(record: ClusterRecord, run: Run) -> Iterator[MemberRecor
             yield replace(subject, owes_writes=False)  # A retry would cancel the repair that unblocks commits.
         elif recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
             yield from _mark_incomplete_rollback(record, run)
-        elif recovery.change and recovery.change.kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
+        elif recovery.change_kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
             yield replace(subject, owes_writes=False)
     elif recovery.kind.attaches and recovery.state.succeeded:
         if recovery.kind is RecoveryKind.REBUILD:
