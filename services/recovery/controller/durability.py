@@ -134,7 +134,7 @@ class DurabilityKeeper:
 
         Return None if the cluster has no settings to enforce or store.
         """
-        situation = self._node.situation(primary.endpoint, automatic=True)
+        situation = self._node.primary_situation(primary, automatic=True)
         policy, waits = situation.policy, situation.primary.semi_sync.source_enabled
         is_relaxed = any(member.saved_flushing for member in primary.members)
         # The promotion of an only replica deletes the only copy of the channel's settings.
@@ -198,7 +198,7 @@ class DurabilityKeeper:
             return _ROUTINE_S
         if self._are_commits_waiting(record):
             return _HANGING_S
-        has_replica = bool(find_replicas_in_service(self._node.situation(record.endpoint)))
+        has_replica = bool(find_replicas_in_service(self._node.primary_situation(record)))
         if record.degrade_time:
             return _CATCH_UP_S if has_replica else _ROUTINE_S
         return _ROUTINE_S if has_replica else _DISCONNECTED_S
@@ -212,7 +212,7 @@ class DurabilityKeeper:
 
         Start a correction if they differ from the intended ones, or else store the confirmed state in the registry.
         """
-        known = self._node.situation(primary.endpoint, automatic=True)
+        known = self._node.primary_situation(primary, automatic=True)
         event_count = self._state.recovery_events[primary.cluster_id]
         if known.primary.reading.has_failed or known.primary.stalled:
             return False

@@ -178,6 +178,10 @@ class RecoveryNode:
         cluster = self.cluster(Situation(Cluster(snapshot=snapshot), failed, now).cluster_id, snapshot)
         return Situation(cluster, failed, now, automatic=automatic)
 
+    def primary_situation(self, record: ClusterRecord, *, automatic: bool = False) -> Situation:
+        """Return `situation` for the recorded primary, which discovery may list under another endpoint."""
+        return self.situation(self.state.snapshot.known_as(record.endpoint), automatic=automatic)
+
     async def read_again(self, situation: Situation, *, with_subject: bool = False) -> Situation:
         """Return the planning input `situation` after discovery has fully probed its responding servers again.
 

@@ -332,9 +332,9 @@ class Requests:
         primary = self._state.primaries.get(server.cluster_id)
         planned = await self.plan_rejoin(server.key)
         options = self._bind(planned, RecoveryOptions(reason=reason), expected)
-        running = self._state.open_record(server.cluster_id)
-        if running is not None and (running.recovery.kind, running.recovery.failed) == (planned.kind, server.key):
-            return running.recovery
+        running = self._running_attachment(server.cluster_id, server.key)
+        if running is not None and running.kind is RecoveryKind.REJOIN:
+            return running
         # Errant transactions can be classified only after it is read-only, so the recovery decides about them.
         if primary is None or planned.refusal not in (None, PlanRefusal.QUARANTINED):
             raise PlanRefused(str(server.key), planned.refusal or PlanRefusal.PRIMARY_NOT_FOUND, planned.refusal_reason)
@@ -355,10 +355,7 @@ class Requests:
         """Return the plan for making a returned server a replica of the primary; changes nothing."""
         planned = await self.plan(instance, RecoveryKind.REJOIN)
         is_primary = self._node.cluster(planned.cluster_id).role_of(planned.failed) is Role.PRIMARY
-        running = self._state.open_record(planned.cluster_id)
-        is_rejoining = (
-            running is not None and running.recovery.kind.attaches and running.recovery.failed == planned.failed
-        )
+        is_rejoining = self._running_attachment(planned.cluster_id, planned.failed) is not None
         if planned.refusal is PlanRefusal.NOTHING_TO_DO and not (is_primary or is_rejoining):
             raise GoalReached(str(planned.failed), planned.refusal_reason)
         return planned
@@ -406,12 +403,16 @@ class Requests:
                 raise
             return running
 
+    def _running_attachment(self, cluster_id: str, server: InstanceKey) -> Recovery | None:
+        """Return the rejoin or rebuild of a server. One that has ended does not count, even if it is still open."""
+        running = self._state.open_recovery(cluster_id)
+        is_attaching = running and running.kind.attaches and running.failed == server and running.end_time is None
+        return running if is_attaching else None
+
     def _automatic_rebuild(self, cluster_id: str, server: InstanceKey, primary_donor: bool) -> Recovery | None:
-        if primary_donor or (record := self._state.open_record(cluster_id)) is None:
+        if primary_donor or (running := self._running_attachment(cluster_id, server)) is None:
             return None  # An automatic rebuild may copy a replica, which `primary_donor` rules out.
-        running = record.recovery
-        is_same = (running.kind, running.failed, running.started_by) == (RecoveryKind.REBUILD, server, AUTOMATIC)
-        return running if is_same and running.end_time is None else None
+        return running if (running.kind, running.started_by) == (RecoveryKind.REBUILD, AUTOMATIC) else None
 
     async def _wait_for_durability(self, cluster_id: str, copied: InstanceKey, deadline_s: float) -> None:
         """Delay the rebuild of `copied` while a change of semi-synchronous settings is pending, until `deadline_s`.
@@ -419,7 +420,7 @@ class Requests:
         That change has priority, and would otherwise cancel the rebuild after the server's data has been deleted.
         """
         while monotonic_s() < deadline_s and (record := self._state.primaries.get(cluster_id)) is not None:
-            known = self._node.situation(record.endpoint, automatic=True)
+            known = self._node.primary_situation(record, automatic=True)
             if not must_reconcile_before_copy(known, copied) or self._policies.why_not_reconciled(known.primary):
                 break
             await asyncio.sleep(_READ_AGAIN_S)
@@ -445,7 +446,7 @@ class Requests:
     async def plan_rebuild_as_member(self, server: Instance, record: ClusterRecord) -> Plan:
         """Plan the rebuild of an outside server as if it were a detached, read-only member of this cluster."""
         member = replace(server, cluster_id=record.cluster_id, read_only=True, channels=())
-        situation = self._node.situation(self._state.snapshot.known_as(record.endpoint))
+        situation = self._node.primary_situation(record)
         return await self._plan_copy(replace(situation.with_readings([member]), failed=server.key), record.cluster_id)
 
     async def _plan_copy(self, situation: Situation, cluster_id: str) -> Plan:

@@ -59,7 +59,7 @@ class Drills:
         """
         due, now, node = record.planned_work.drill, utc_now(), self._node
         assert due is not None
-        primary = node.situation(node.state.snapshot.known_as(record.endpoint)).primary
+        primary = node.primary_situation(record).primary
         refusal = node.policies.why_not_reconciled(primary)
         refusal = refusal or drills.why_skipped(record.planned_work, self._health.get(record.cluster_id), now)
         problem = refusal and f"it was skipped: {refusal}"

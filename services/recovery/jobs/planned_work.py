@@ -607,7 +607,7 @@ class PlannedWorkRequests:
         The primary is read first, so that replicas do not seem to lag.
         """
         node, record = self._node, self._record(job.cluster_id)
-        known = node.situation(self._state.snapshot.known_as(record.endpoint))
+        known = node.primary_situation(record)
         known = replace(known, cluster=node.cluster(record.cluster_id, known.snapshot))
         primary = await node.executor.read(known.primary, settings=True)
         others = (server for server in known.servers if server.key != primary.key)

@@ -16,10 +16,12 @@ from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item
 from services.recovery.core.model.errors import RecoveryOpen
 from services.recovery.core.model.plan import ExtraTransactions
+from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.record import ClusterRecord
-from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Mode, Policy
+from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from tests.support.recovery.fleet import FakeFleet
@@ -258,3 +260,20 @@ async def test_former_primary_rejoins_by_itself_only_where_policy_says_so(allowe
         else:
             await quiet(node)
             assert node.executor.commands == []
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_request_follows_a_rejoin_unless_it_has_ended(has_ended: bool) -> None:
+    a = replica("a", read_only=False, channels=())
+    node = Node(FakeFleet(primary(reading=READ, read_only=True, super_read_only=True), a))
+    node.publish(record_of(a, fenced=primary()))
+    earlier = Recovery(uuid(9), RecoveryKind.REJOIN, CLUSTER, P, fencing_token=7)
+    if has_ended:
+        earlier = replace(earlier, state=RecoveryState.FAILED, end_time=utc_now())
+    node.node_state.note_record(await node.consensus.register(earlier, (), timedelta(), 0))
+    async with node.app._recoveries:
+        if has_ended:  # Its failure is no answer to this request.
+            with pytest.raises(RecoveryOpen):
+                await node.app.requests.start_rejoin(P, "", "ada")
+        else:
+            assert await node.app.requests.start_rejoin(P, "", "ada") == earlier

@@ -582,6 +582,15 @@ async def keeping(*items: Message) -> AsyncIterator[Node]:
             await asyncio.wait([keeper])
 
 
+async def test_primary_is_reconciled_while_discovery_lists_it_under_another_name() -> None:
+    async with keeping() as node:
+        renamed = replace(node.fleet.servers[P], other_endpoints=(key("alias"),))
+        node.fleet.servers[P] = renamed
+        node.node_state.replace_topology(node.fleet.snapshot())
+        node.publish(record_of(replace(renamed, key=key("alias")), node.fleet.servers[key("a")]))
+        await eventually(lambda: node.executor.holding, within=5)
+
+
 async def test_failover_does_not_wait_for_a_reconciliation_that_hangs() -> None:
     async with keeping() as node:
         await eventually(lambda: node.executor.holding, within=10)
