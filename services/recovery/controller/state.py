@@ -31,7 +31,7 @@ from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
-from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
+from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
 from services.recovery.core.procedures.safety.degradation import compute_stall_time
 from services.recovery.core.procedures.safety.loss_bounds import choose_previous_reading
@@ -786,7 +786,7 @@ class RecoveryQueries:
 
 
 def _may_be_corrected(recovery: Recovery) -> bool:
-    return bool(recovery.epoch) and (recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER)
+    return bool(recovery.epoch) and recovery.kind.replaces_primary
 
 
 def _age(record: JournalRecord) -> tuple[datetime, str]:

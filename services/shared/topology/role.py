@@ -25,3 +25,7 @@ class Role(enum.Enum):
 
 REPLACED: Final = (Role.DEPOSED, Role.FENCED, Role.DIVERGED, Role.COPYING)
 """Roles in which a server must not take writes, and must not be a source."""
+CONTENDERS: Final = (Role.CLAIMED, Role.RIVAL)
+"""Roles in which a server competes with the primary: it is being promoted, or is the other side of a split brain."""
+UNUSABLE: Final = (Role.DIVERGED, Role.COPYING)
+"""Roles in which a server needs a rebuild."""

@@ -256,6 +256,11 @@ class RecoveryKind(enum.Enum):
         )
 
     @property
+    def replaces_primary(self) -> bool:
+        """Whether this kind promotes another server: any failover, or a switchover."""
+        return self.begins_with_freeze or self is RecoveryKind.SWITCHOVER
+
+    @property
     def about_replica(self) -> bool:
         """Whether the failed instance is a replica with replicas, so that no server is promoted."""
         return self in (RecoveryKind.DEAD_INTERMEDIATE, RecoveryKind.DEAD_GROUP_MEMBER)

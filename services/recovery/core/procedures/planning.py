@@ -81,7 +81,7 @@ def with_target(recovery: Recovery, target: InstanceKey | None, cluster: Cluster
     """
     if target is None:
         return recovery
-    if recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
+    if recovery.kind.replaces_primary:
         return replace(recovery, options=replace(recovery.options or NO_OPTIONS, successor=target))
     snapshot, loss = cluster.snapshot, Loss(LossState.UNKNOWN)
     member = None if cluster.record is None else cluster.record.member(snapshot.uuid_of(recovery.failed))

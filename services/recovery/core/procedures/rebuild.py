@@ -191,7 +191,7 @@ def plan_rebuild(situation: Situation) -> Plan:
     if situation.automatic and needs_backup(server, situation.cluster):
         drift = drift_text(situation.cluster.drift_of(server), server.key)
         return refuse_plan(situation, (), PlanRefusal.VETO, f"{drift}, and no export finds the rows that differ")
-    if situation.automatic and server.log_filters and _was_primary(server, situation.cluster):
+    if situation.automatic and server.log_filters and situation.cluster.was_primary(server.server_uuid):
         return refuse_plan(situation, (), PlanRefusal.VETO, f"{why_unlogged(server)}, and no export finds them")
     if situation.automatic and must_reconcile_before_copy(replace(situation, failed=primary.key), server.key):
         return refuse_plan(situation, (), PlanRefusal.VETO, f"the durability of {primary.key} is reconciled first")
@@ -255,10 +255,6 @@ def plan_rebuild(situation: Situation) -> Plan:
 def needs_backup(server: Instance, cluster: Cluster) -> bool:
     """Return whether a copy may destroy rows that only a server has, under GTIDs that the primary has too."""
     return cluster.role_of(server.key) is not Role.COPYING and cluster.handling_of(server).needs_backup
-
-
-def _was_primary(server: Instance, cluster: Cluster) -> bool:
-    return cluster.record is not None and server.server_uuid in cluster.record.former_uuids
 
 
 def get_rebuild_sort_key(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[bool, bool]:

@@ -109,7 +109,7 @@ def plan_rejoin(situation: Situation) -> Plan:
         return refuse_plan(situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} is the current primary")
     is_attached = primary.key in server.sources and server.replicating and server.read_only
     # A server with reused GTIDs replicates without an error, but has other rows.
-    if is_attached and not describe_unreachable(server) and situation.cluster.is_comparable(server):
+    if is_attached and server.responds and situation.cluster.is_comparable(server):
         return refuse_plan(
             situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} already replicates from {primary.key}"
         )

@@ -129,7 +129,7 @@ def plan_writable(situation: Situation) -> Plan:
     for source in sources:
         # A source that does not respond may have been promoted by hand. That matters only while this server takes no
         # writes.
-        is_harmless = source.key in situation.cluster.replaced or not describe_unreachable(source) or primary.writable
+        is_harmless = source.key in situation.cluster.replaced or source.responds or primary.writable
         is_restored = (
             is_after_restart and is_harmless and situation.cluster.is_stray_source(source.key) and partner is None
         )
@@ -165,8 +165,7 @@ def _plan_semi_sync(situation: Situation) -> tuple[SetSemiSync, ...]:
     has_replica = any(
         should_acknowledge(situation, primary, replica)
         for replica in situation.direct_replicas
-        if not describe_unreachable(replica)
-        if replica.may_receive
+        if replica.responds and replica.may_receive
     )
     return (Degrade(),) if operations and _may_degrade(situation) and not has_replica else operations
 
@@ -179,7 +178,7 @@ def _connect_acknowledgers_steps(situation: Situation) -> Iterator[Step]:
     """
     primary, cluster = situation.primary, situation.cluster
     for replica in situation.direct_replicas:
-        is_excluded = describe_unreachable(replica) or replica.downtime or replica.key in cluster.hands_off
+        is_excluded = not replica.responds or replica.downtime or replica.key in cluster.hands_off
         if is_excluded or cluster.role_of(replica.key) is not Role.REPLICA:
             continue
         goal = choose_semi_sync(situation, primary, replica)

@@ -321,7 +321,7 @@ def cannot_apply(member: Member, inputs: DecisionInput) -> bool:
 
 def was_primary(member: Member, inputs: DecisionInput) -> bool:
     """The member is a former primary of this cluster."""
-    return inputs.cluster.record is not None and member.record.server_uuid in inputs.cluster.record.former_uuids
+    return inputs.cluster.was_primary(member.record.server_uuid)
 
 
 def has_new_process(member: Member, inputs: DecisionInput) -> bool:

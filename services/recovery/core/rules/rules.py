@@ -18,7 +18,7 @@ from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.rules import conditions, effects
 from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row, Wait
-from services.shared.topology.role import REPLACED, Role
+from services.shared.topology.role import CONTENDERS, REPLACED, UNUSABLE, Role
 
 Condition = Callable[[Member, DecisionInput], bool]
 Note = Role | Callable[[Member, DecisionInput], MemberRecord]
@@ -67,7 +67,7 @@ class Table[Effect]:
 # Roles and states are tuples, so that a rule can combine them with `+`.
 PRIMARY, REPLICA, LEFT = (Role.PRIMARY,), (Role.REPLICA,), (Role.LEFT,)
 CLAIMED, RIVAL, DEPOSED, FENCED = (Role.CLAIMED,), (Role.RIVAL,), (Role.DEPOSED,), (Role.FENCED,)
-REPLICAS, CONTENDERS, UNUSABLE = REPLICA + LEFT, CLAIMED + RIVAL, (Role.DIVERGED, Role.COPYING)
+REPLICAS = REPLICA + LEFT
 OTHERS = REPLICAS + CONTENDERS + REPLACED
 
 SAME, UNCONFIRMED = (State.SAME_PROCESS,), (State.UNCONFIRMED,)

@@ -101,7 +101,7 @@ def of_condition(condition: Condition, cluster: str = "") -> Notification:
             f"Problem: {get_type_name(condition)} is {state} ({condition.reason}){_since(_begin_of(condition))}.",
             *_advice_lines(condition.advice),
         ),
-        f"{condition.reason} {_server_of(condition) or cluster or condition.evidence.partition(':')[0]}",
+        f"{condition.reason} {condition.instance or cluster or condition.evidence.partition(':')[0]}",
         _begin_of(condition),
     )
 
@@ -132,7 +132,7 @@ def _causes(conditions: Sequence[Condition]) -> Iterator[Condition]:
     for condition in conditions:
         for cause in condition.further_causes if get_verdict(condition) > health_pb2.VERDICT_PENDING else ():
             is_later = _begin_of(cause) - _begin_of(condition) >= _CONSEQUENCE
-            if is_later or _server_of(cause) not in ("", _server_of(condition)):
+            if is_later or cause.instance not in ("", condition.instance):
                 yield cause
 
 
@@ -148,10 +148,6 @@ def _alarms(conditions: Iterable[Condition]) -> list[Condition]:
 
 def _begin_of(condition: Condition) -> datetime:
     return condition.transition_time.ToDatetime(UTC)
-
-
-def _server_of(condition: Condition) -> str:
-    return condition.instance
 
 
 def example(now: datetime) -> Notification:
@@ -210,7 +206,7 @@ def current_events(
     of_group = {alarm.reason: alarm for alarm in worst_last if get_verdict(alarm) > health_pb2.VERDICT_PENDING}
 
     def is_news(alarm: Condition) -> bool:
-        server = _server_of(alarm)
+        server = alarm.instance
         is_reported = server in held or _begin_of(alarm) <= covered.get(server, _LONG_AGO)
         return (
             not is_reported and alarm.reason not in _HAVE_OWN_MESSAGE and not is_explained_by(alarm, fleet.conditions)

@@ -39,7 +39,7 @@ from services.shared.topology.drift import Cause, Drift, Drifts, Handling, Use, 
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_process, may_have_started_after, start_time
-from services.shared.topology.role import REPLACED, Role
+from services.shared.topology.role import CONTENDERS, REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 
@@ -116,7 +116,7 @@ class Cluster:
     @cached_property
     def contenders(self) -> list[Member]:
         """The members that compete with the primary: being promoted (`claimed`), or in a split brain (`rival`)."""
-        return self.with_role(Role.CLAIMED, Role.RIVAL)
+        return self.with_role(*CONTENDERS)
 
     @property
     def awaits_reading(self) -> bool:
@@ -256,7 +256,7 @@ class Cluster:
         record = min(
             self._records_by_address.get(server.key, ()),
             # Several members can be recorded at one address. The roles that restrict a server most come first.
-            key=lambda record: (record.role not in REPLACED, record.role not in (Role.CLAIMED, Role.RIVAL)),
+            key=lambda record: (record.role not in REPLACED, record.role not in CONTENDERS),
             default=MemberRecord(server.server_uuid, server.key, Role.REPLICA),
         )
         state = classify_member(record, server, server if server.responds else None, None)
@@ -360,6 +360,9 @@ class Cluster:
     def partner(self) -> str:
         """The server UUID of the declared co-primary; empty = none."""
         return "" if self.record is None else self.record.partner
+
+    def was_primary(self, server_uuid: str) -> bool:
+        return self.record is not None and server_uuid in self.record.former_uuids
 
     def may_be_former_primary(self, key: InstanceKey | None) -> bool:
         return self.record is None or key in self.replaced

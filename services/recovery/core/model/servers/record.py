@@ -21,7 +21,7 @@ from services.shared.topology.drift import Cause, Drift, handling_of, merged
 from services.shared.topology.identity import mariadb_server_uuid
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.role import Role
+from services.shared.topology.role import UNUSABLE, Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 
@@ -126,7 +126,7 @@ class MemberRecord:
 
     @property
     def needs_rebuild(self) -> bool:
-        return self.role in (Role.DIVERGED, Role.COPYING)
+        return self.role in UNUSABLE
 
     def has_other_uuid_in_discovery(self, server: Instance) -> bool:
         """Return whether a MariaDB server at the member's endpoint is the member, but has another UUID in discovery.

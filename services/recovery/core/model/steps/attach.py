@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -10,7 +9,6 @@ from services.recovery.core.model.operations import ChangeSource, Operations, St
 from services.recovery.core.model.sequences import create_channel, position_by_commit_times
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.model.steps.command import Command, RunState
-from services.shared.group.record import EffectKind
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -45,12 +43,7 @@ class AttachCommand(ChannelCommand):
     kind = StepKind.ATTACH
     sql_handler = "attach.attach"
     hold = timedelta(seconds=30)
-
-    @classmethod
-    def list_effects(cls, step: Step) -> Iterator[EffectKind]:
-        yield from super().list_effects(step)
-        if step.is_first_entry:
-            yield EffectKind.REASSIGNED
+    reassigns = True
 
 
 def attach_step(server: Instance, primary: InstanceKey, *, needs_match: bool = False) -> Step:

@@ -125,6 +125,8 @@ class Command:
     """Whether the guards check the step's operations."""
     promotes: ClassVar[bool] = False
     """Whether the step makes a new primary. After that, nothing is rolled back."""
+    reassigns: ClassVar[bool] = False
+    """Whether the step makes its server the primary, or attaches it to the primary."""
     probes: ClassVar[bool] = False
     """Whether the step also reads its server. If it gets no reading, the server counts as unreadable, and the step's
     statements are not listed as remaining."""
@@ -224,3 +226,5 @@ class Command:
             yield EffectKind.DEGRADED
         if step.state is StepState.DONE and step.get_operations(EndDegradation):
             yield EffectKind.IN_SYNC
+        if step.is_first_entry and cls.reassigns:
+            yield EffectKind.REASSIGNED

@@ -6,7 +6,7 @@ source. So the new primary enables only the events that were running on the old 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -16,7 +16,6 @@ from services.recovery.core.model.sequences import remove_channels, repoint, res
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
 from services.recovery.core.model.steps.read_only import refuse_writes
-from services.shared.group.record import EffectKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -30,7 +29,7 @@ class PromoteCommand(Command):
     sql_handler = "promote.promote"
     hold = timedelta(seconds=20)
     phase = "promote"
-    promotes = True
+    promotes = reassigns = True
 
     writes_closed: bool = False
 
@@ -47,12 +46,6 @@ class PromoteCommand(Command):
             return Role.CLAIMED
         has_failed = step.state in (StepState.FAILED, StepState.SKIPPED)
         return Role.LEFT if has_failed and step.instance not in recovery.maybe_promoted else None
-
-    @classmethod
-    def list_effects(cls, step: Step) -> Iterator[EffectKind]:
-        yield from super().list_effects(step)
-        if step.is_first_entry:
-            yield EffectKind.REASSIGNED
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

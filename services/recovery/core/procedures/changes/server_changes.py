@@ -33,7 +33,7 @@ from services.recovery.core.procedures.safety.single_writer import (
 )
 from services.shared.topology.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.instance import Instance
-from services.shared.topology.role import Role
+from services.shared.topology.role import CONTENDERS
 
 
 def find_transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:
@@ -211,7 +211,7 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
     situation = _build_situation(context, instance)
     if refusal := why_second_writer(find_possible_writers(situation, instance.key)):
         raise Refused(ChangeRefusal.SECOND_WRITER, refusal)
-    if claimed_keys := context.cluster.addresses_of(Role.CLAIMED, Role.RIVAL):
+    if claimed_keys := context.cluster.addresses_of(*CONTENDERS):
         raise Refused(
             ChangeRefusal.SECOND_WRITER,
             f"{claimed_keys[0]} may have been promoted in place of {instance.key}, and may have newer writes",

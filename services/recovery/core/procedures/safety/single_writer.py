@@ -21,7 +21,7 @@ from services.recovery.core.model.step import StepKind, StepState
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.role import REPLACED, Role
+from services.shared.topology.role import CONTENDERS, REPLACED, Role
 
 
 class Waiver(enum.Enum):
@@ -158,7 +158,7 @@ def _find_waiver_for_unreachable(server: Instance, role: Role | None, situation:
 
     A server that may have been promoted, and has not been replaced since, needs a forced failover.
     """
-    if role not in (Role.CLAIMED, Role.RIVAL) and not _was_seen_as_primary(server, situation):
+    if role not in CONTENDERS and not _was_seen_as_primary(server, situation):
         return Waiver.SILENT_REPLICA
     if role is None or role in REPLACED:
         return Waiver.FORMER_PRIMARY

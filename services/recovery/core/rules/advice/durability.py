@@ -21,7 +21,7 @@ from services.shared.advice.login import refused_login_remedy
 from services.shared.mysql.extra_transactions import never_sent
 from services.shared.registry.policy import Durability, Mode
 from services.shared.topology.instance import Instance
-from services.shared.topology.role import Role
+from services.shared.topology.role import UNUSABLE, Role
 
 
 def advise_waiting_commits(problem: Problem, primary: Instance, inputs: DecisionInput) -> Advice:
@@ -45,8 +45,7 @@ def _advise_semi_sync_replica(problem: Problem, primary: Instance, inputs: Decis
     awaited = find_awaited_servers(inputs.situation(primary.key)) if inputs.open is None else []
     roles = {inputs.cluster.role_of(server.key) for server in awaited}
     is_unusable = awaited and all(
-        inputs.cluster.role_of(server.key) in (Role.DIVERGED, Role.COPYING) or never_sent(server, primary)
-        for server in awaited
+        inputs.cluster.role_of(server.key) in UNUSABLE or never_sent(server, primary) for server in awaited
     )
     is_indirect = roles == {Role.REPLICA} and not any(primary.key in server.sources for server in awaited)
     repair = rejoin.advise_rejoin_or_rebuild(inputs, awaited[0].key) if is_unusable or is_indirect else problem.manual

@@ -28,7 +28,7 @@ from services.shared.topology.drift import drift_text, handling_of, why_loss_hid
 from services.shared.topology.gtid import GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.role import Role
+from services.shared.topology.role import CONTENDERS, Role
 
 _PASSWORD_NAME: Final = re.compile(r"[\w.-]{1,100}", re.ASCII)
 """The valid names for the password of an external channel. The name is used in a file path, so `/` is excluded."""
@@ -104,7 +104,7 @@ def declare_resume(record: ClusterRecord, servers: Sequence[Instance]) -> Declar
         if member.server_uuid == (writer or record).server_uuid:
             continue
         role, reading = member.role, readings.get(member.server_uuid)
-        if role in (Role.CLAIMED, Role.RIVAL) and writer is None:  # The operator has not chosen between them.
+        if role in CONTENDERS and writer is None:  # The operator has not chosen between them.
             role = Role.RIVAL
         elif role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL, Role.DEPOSED):
             # It may have taken writes, so it needs a fence (`deposed`) unless it is a read-only replica by now.
@@ -141,7 +141,7 @@ def _declare_primary_stays(record: ClusterRecord, servers: Sequence[Instance], p
 
     The competing members get the role `deposed`, so primacy fences them and checks them for errant transactions.
     """
-    contenders = [member for member in record.members if member.role in (Role.CLAIMED, Role.RIVAL)]
+    contenders = [member for member in record.members if member.role in CONTENDERS]
     if not contenders:
         return Declaration((f"{primary.key} is already the primary",))
     _require_reachable_and_complete(record, primary)
@@ -182,7 +182,7 @@ def _declare_new_primary(record: ClusterRecord, servers: Sequence[Instance], suc
     abandoned = {}
     for member in record.members:
         reading = readings.get(member.server_uuid)
-        if member.server_uuid == successor.server_uuid or member.role in (Role.DIVERGED, Role.COPYING):
+        if member.server_uuid == successor.server_uuid or member.needs_rebuild:
             continue
         match Unknown("it does not respond") if reading is None else compare(reading, successor):
             case Has(extra) if lost := _without_imports(record, servers, extra):
@@ -203,7 +203,7 @@ def _declare_new_primary(record: ClusterRecord, servers: Sequence[Instance], suc
     rivals = tuple(
         RivalTransactions(member.endpoint, member.server_uuid, abandoned[member.endpoint])
         for member in record.members
-        if member.role in (Role.CLAIMED, Role.RIVAL) and member.endpoint in abandoned
+        if member.role in CONTENDERS and member.endpoint in abandoned
     )
     return Declaration(tuple(effects), primary=successor, abandoned=abandoned, doubt=doubt, rivals=rivals)
 

@@ -397,7 +397,7 @@ def _assign_final_roles(record: ClusterRecord, run: Run) -> Iterator[MemberRecor
             yield replace(subject, process=server.process, position=server.executed_gtid_set, owes_writes=False)
         elif run.is_done(StepKind.MAKE_WRITABLE) and recovery.last_step(StepKind.VERIFY) and server.writable:
             yield replace(subject, owes_writes=False)  # A retry would cancel the repair that unblocks commits.
-        elif recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
+        elif recovery.kind.replaces_primary:
             yield from _mark_incomplete_rollback(record, run)
         elif recovery.change_kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
             yield replace(subject, owes_writes=False)

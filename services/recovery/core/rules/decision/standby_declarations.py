@@ -214,7 +214,7 @@ def find_members_to_rebuild(record: ClusterRecord, name: str, notes: Iterable[Me
     `notes` are member records that are not stored yet, and take precedence over those in `record`.
     """
     members = {member.server_uuid: member for member in (*record.members, *notes)}.values()
-    return [member for member in members if member.subcluster == name and member.role in (Role.DIVERGED, Role.COPYING)]
+    return [member for member in members if member.subcluster == name and member.needs_rebuild]
 
 
 def describe_rebuild(member: MemberRecord, server: Instance, primary: Instance, alias: str) -> str:
