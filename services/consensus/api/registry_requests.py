@@ -291,10 +291,8 @@ def redeem_from_request(request: state_pb2.RedeemJoinTokenRequest, stored: Item)
     # A stolen node could otherwise attach a second signer to another member, which would outlast its own removal.
     if kind == "signer" and request.signer.member_id != member_id_of(request.key_id):
         raise InvalidField("signer.member_id", "is not the one that follows from the key")
-    origin, data = (
-        Origin(uuid_from_request(request.request_id, "request_id"), stored.owner),
-        token.SerializeToString(deterministic=True),
-    )
+    origin = Origin(uuid_from_request(request.request_id, "request_id"), stored.owner)
+    data = token.SerializeToString(deterministic=True)
     return PutItem(origin, stored.kind, stored.key, data, stored.begin_ms, stored.end_ms)
 
 

@@ -28,10 +28,8 @@ async def measure_backlog(command: BacklogCommand, node: RecoveryNode) -> StepRe
     assert command.instance is not None
     assert command.step.source is not None
     executor, key = node.executor, command.instance.key
-    source, policy = (
-        instance_of(node.state.snapshot, command.step.source),
-        node.policies.policy(command.recovery.cluster_id, key),
-    )
+    source = instance_of(node.state.snapshot, command.step.source)
+    policy = node.policies.policy(command.recovery.cluster_id, key)
 
     def read_disk(log_directory: str) -> LogDisk | None:
         report = node.agents.reports().get(key)

@@ -92,12 +92,10 @@ class Policies:
 
     def topology(self) -> TopologySnapshot:
         """Return the discovered topology, with operators' settings such as downtimes applied to its servers."""
-        now, snapshot, registry, cached = (
-            utc_now(),
-            self._node_state.snapshot,
-            self._node_state.registry,
-            self._topology,
-        )
+        now = utc_now()
+        snapshot = self._node_state.snapshot
+        registry = self._node_state.registry
+        cached = self._topology
         if cached is None or cached.registry is not registry or (cached.until is not None and now >= cached.until):
             cached = self._topology = _CachedTopology(
                 snapshot, registry, registry.next_change(now), registry.over(snapshot, now)

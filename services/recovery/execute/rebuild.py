@@ -88,10 +88,8 @@ def compare_copy(work: Work[CompareCommand]) -> StepResult:
     if command.is_clone and (reason := why_not_cloned(copy.engines)):
         return work.failed(reason)  # They were created during the clone.
 
-    faults, doubt = (
-        [with_parents(fault, work.session.referenced_tables) for fault in find_table_differences(copy, donor)],
-        "",
-    )
+    faults = [with_parents(fault, work.session.referenced_tables) for fault in find_table_differences(copy, donor)]
+    doubt = ""
     work.session.progress = f"reading the binary log of {command.successor}"
     for since, until, are_newer in ((donor.before, copy.after, True), (copy.before, donor.after, False)):
         try:

@@ -78,10 +78,8 @@ class PasswordProblem(NamedTuple):
 
 def password_problem(check: ExpectPassword, session: Session, credentials: Credentials) -> PasswordProblem | None:
     """Return why this node's password is not known to work. The comparison comes first: it cannot lock the account."""
-    file, store = (
-        f"the file upstream-{check.password_name}",
-        "store the password of the upstream's account in that file",
-    )
+    file = f"the file upstream-{check.password_name}"
+    store = "store the password of the upstream's account in that file"
     try:
         password = credentials.upstream_password(check.password_name)
         stored = None if check.stored_in is None else session.stored_account(check.stored_in)

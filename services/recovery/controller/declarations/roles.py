@@ -165,10 +165,8 @@ class Roles:
 
     async def set_partner(self, cluster: str, endpoint: InstanceKey | None, *, dry_run: bool) -> Outcome:
         async def attempt() -> Outcome:
-            record, partner = (
-                self._records.record_of(cluster),
-                None if endpoint is None else self._records.instance_at(endpoint),
-            )
+            record = self._records.record_of(cluster)
+            partner = None if endpoint is None else self._records.instance_at(endpoint)
             declaration = declarations.declare_partner(record, self._state.snapshot.members(record.cluster_id), partner)
             return await self._records.apply(record, declaration, dry_run=dry_run)
 

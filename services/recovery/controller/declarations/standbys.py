@@ -251,10 +251,8 @@ class Standbys:
 
         The servers are read again first. This node need not be the leader.
         """
-        record, snapshot = (
-            self._records.record_of(self._state.cluster_or_standby(cluster)),
-            self._node.policies.topology(),
-        )
+        record = self._records.record_of(self._state.cluster_or_standby(cluster))
+        snapshot = self._node.policies.topology()
         for names in ([record.active_subcluster], record.standbys):  # What a standby lacks then is really missing.
             servers = (server for name in names for server in list_subcluster_servers(record, snapshot, name))
             readings = await asyncio.gather(*map(self._node.executor.read, servers))

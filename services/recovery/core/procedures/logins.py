@@ -129,8 +129,6 @@ def _can_change_source(replica: Instance, primary: Instance) -> bool:
 
 def _count_spare_acknowledgers(run: Run) -> int | None:
     """Return how many acknowledging replicas the old primary can do without, or None if it does not wait for any."""
-    wait, acknowledger_count = (
-        get_semi_sync_wait(run.old_primary),
-        sum(replica.is_acknowledging for replica in run.situation().direct_replicas),
-    )
+    wait = get_semi_sync_wait(run.old_primary)
+    acknowledger_count = sum(replica.is_acknowledging for replica in run.situation().direct_replicas)
     return None if wait is None else acknowledger_count - wait.wait_for_replica_count

@@ -325,10 +325,8 @@ def _roll_back(run: Run) -> Procedure[str]:
     failed_promotion_keys = {
         step.instance for step in recovery.steps if (step.kind, step.state) == (StepKind.PROMOTE, StepState.FAILED)
     }
-    first_steps, other_steps = (
-        [step for step in steps if step.instance in failed_promotion_keys],
-        [step for step in steps if step.instance not in failed_promotion_keys],
-    )
+    first_steps = [step for step in steps if step.instance in failed_promotion_keys]
+    other_steps = [step for step in steps if step.instance not in failed_promotion_keys]
     results = [*(yield Together(first_steps))]
     if not keys_in_doubt and any(step.enables_writes for step in other_steps):
         yield from stop_other_writers(run)

@@ -156,10 +156,8 @@ def _block_and_promote(run: Run) -> Procedure[StepResult]:
 
         # 3. Drain the clients and block writes, if the target still keeps up. Keep the undo of the first attempt,
         #    because only that attempt saw the primary's original state.
-        block, earlier_block = (
-            block_step(primary, run.policy.client_drain_timeout),
-            run.recovery.last_step(StepKind.BLOCK),
-        )
+        block = block_step(primary, run.policy.client_drain_timeout)
+        earlier_block = run.recovery.last_step(StepKind.BLOCK)
         block = replace(block, undo=earlier_block.undo) if earlier_block else block
         block_result = yield from execute(BlockCommand(block, last_old_id=last_old_id), then=[catch_up])
         if block_result.state is StepState.SKIPPED:

@@ -278,10 +278,8 @@ class Situation:
         the new primary. It may also start the IO threads if they were stopped on all replicas, because every manual
         failover begins with that.
         """
-        channel, is_failover = (
-            replica.channel_from(get_failover_source(replica, self.failed)),
-            self.kind.begins_with_freeze,
-        )
+        channel = replica.channel_from(get_failover_source(replica, self.failed))
+        is_failover = self.kind.begins_with_freeze
         if channel is None or (is_failover and replica.key == self.target):
             return NO_THREADS
         if not channel.has_stopped_thread and not channel.runs_until:
@@ -315,10 +313,8 @@ class Situation:
 
     def is_stopped_for_backup(self, replica: Instance) -> bool:
         """Return whether a backup tool may have stopped a replica's SQL thread; a failover may then start it again."""
-        record, channel = (
-            self.cluster.record_at(replica.key),
-            replica.channel_from(get_failover_source(replica, self.failed)),
-        )
+        record = self.cluster.record_at(replica.key)
+        channel = replica.channel_from(get_failover_source(replica, self.failed))
         return (
             record is not None
             and channel is not None

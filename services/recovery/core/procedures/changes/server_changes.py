@@ -65,11 +65,9 @@ def plan_inject(context: ChangeContext) -> ChangePlan:
 
     If they have changed data, or that is unknown, the request needs `force`, and the replica then has data drift.
     """
-    replica, chosen_gtids, changes_data = (
-        context.instance,
-        find_transactions_to_inject(context),
-        context.details.changes_data,
-    )
+    replica = context.instance
+    chosen_gtids = find_transactions_to_inject(context)
+    changes_data = context.details.changes_data
     if changes_data is not False and not context.request.force:
         raise Refused(
             ChangeRefusal.ERRANT_GTID,

@@ -303,11 +303,9 @@ def _why_too_few_acknowledgers(context: JobContext, primary: Instance, leaving: 
     asynchronous policy needs no replica. Any other policy needs the whole wait count, from replicas that may
     acknowledge for `primary`.
     """
-    situation, semi_sync, durability = (
-        context.situation,
-        context.primary.semi_sync,
-        get_enforced_durability(context.situation),
-    )
+    situation = context.situation
+    semi_sync = context.primary.semi_sync
+    durability = get_enforced_durability(context.situation)
     replicas, needed_count = situation.direct_replicas, semi_sync.wait_count
     acknowledgers = [replica for replica in replicas if replica.is_acknowledging]
     if durability is None:

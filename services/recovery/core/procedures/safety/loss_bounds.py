@@ -175,10 +175,8 @@ def bound_by_fence_or_semi_sync(
 
     possible_keys, read_replicas = _find_acknowledgers(situation, holdings)
     known_count = len(possible_keys) + outside_acknowledger_count(primary, situation.servers)
-    wait_count, unread_count = (
-        _get_wait_count(primary),
-        max(primary.semi_sync.clients or 0, known_count) - len(read_replicas),
-    )
+    wait_count = _get_wait_count(primary)
+    unread_count = max(primary.semi_sync.clients or 0, known_count) - len(read_replicas)
     # If the unread replicas alone could have completed a commit, no read replica needs to have it.
     if unread_count >= wait_count:
         replicas = "a semi-sync replica" if unread_count == 1 else f"{unread_count} semi-sync replicas"

@@ -99,10 +99,8 @@ def _find_advice(problem: Problem, inputs: DecisionInput, waits: Sequence[Wait])
     5. Otherwise, use the advice of a blocked recovery, of a write conflict, or of the adviser, in this order. For a
        MariaDB replica with its own GTIDs, a repair without a rebuild may be added.
     """
-    server, adviser = (
-        instance_of(inputs.cluster.snapshot, problem.server),
-        ADVISERS.get(problem.kind, outage.advise_default),
-    )
+    server = instance_of(inputs.cluster.snapshot, problem.server)
+    adviser = ADVISERS.get(problem.kind, outage.advise_default)
     if rejoin.is_replaced_and_down(server, inputs) and problem.kind in _DOWN_SERVER_KINDS:
         return rejoin.advise_former_primary_start(inputs, server) | dry_runs.advise_forget(server.key)
     if problem.kind in _MONITORING_KINDS:

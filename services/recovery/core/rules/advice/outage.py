@@ -86,10 +86,8 @@ def explain_no_complete_replica(inputs: DecisionInput, candidates: Sequence[Memb
 
     There must be at least one candidate.
     """
-    primary, adoption = (
-        inputs.primary.key,
-        dry_runs.advise_adoption(inputs, split_brain.sort_by_completeness(candidates)[0]),
-    )
+    primary = inputs.primary.key
+    adoption = dry_runs.advise_adoption(inputs, split_brain.sort_by_completeness(candidates)[0])
     failure = "has lost transactions in a restart" if inputs.primary.has_restarted else "has failed"
     reason = f"{primary} {failure}, and no reachable replica has all of its data"
     return reason, advise_restarting_data_holder(inputs, primary) | adoption.when(

@@ -114,10 +114,8 @@ def _advise_split(top: Instance, inputs: DecisionInput) -> Advice:
 def _describe_rival(rival: Member, primary: Member) -> str:
     how = "was promoted by hand" if rival.takes_writes else "may have taken writes as a primary"
     both = "both take writes; " if rival.takes_writes and primary.takes_writes else ""
-    extra, missing = (
-        _describe_transaction_count(rival.compare_with(primary)),
-        _describe_transaction_count(primary.compare_with(rival)),
-    )
+    extra = _describe_transaction_count(rival.compare_with(primary))
+    missing = _describe_transaction_count(primary.compare_with(rival))
     return (
         f"{rival.key} {how}, so an operator must choose between it and the primary {primary.key} "
         f"({both}only on {rival.key}: {extra}; only on {primary.key}: {missing})"

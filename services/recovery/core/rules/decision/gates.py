@@ -262,10 +262,8 @@ def parse_consensus_refusal(reason: str, facts: Mapping[str, str]) -> RecoveryFo
             blocker, sentence = BlockerKind.PAUSED, f"the cluster was paused by {_describe_owner(facts)}"
             advice = Advice.of(advised.resume(facts.get("cluster_id", "CLUSTER")))
         case "RECOVERIES_DISABLED":
-            blocker, sentence = (
-                BlockerKind.RECOVERIES_DISABLED,
-                f"automatic recoveries are disabled by {_describe_owner(facts)}",
-            )
+            blocker = BlockerKind.RECOVERIES_DISABLED
+            sentence = f"automatic recoveries are disabled by {_describe_owner(facts)}"
             advice = Advice.of(advised.enable_recoveries())
         case "POLICY_CHANGED":
             blocker = BlockerKind.POLICY

@@ -80,10 +80,8 @@ def request_verifications(
                 raise WorkRefused(f"{running.owner} is verifying other tables of {member.key}: wait, or cancel that")
             yield running
         else:
-            verification, obstacle = (
-                begin_verification(cluster, member, now, owner, tables),
-                why_incomparable(cluster, member),
-            )
+            verification = begin_verification(cluster, member, now, owner, tables)
+            obstacle = why_incomparable(cluster, member)
             yield end_verification(verification, now, obstacle) if obstacle else verification
 
 
