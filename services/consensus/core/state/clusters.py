@@ -19,7 +19,7 @@ from services.consensus.core.state.commands import ClusterMember, StepWrite, Upd
 from services.consensus.core.state.rows import CLUSTERS, Change, ChangeIndex, Row, RowsOf, put
 from services.shared.group.record import Closure, Drain, EffectKind, ForgottenMember, Pause, ServerEffect
 from services.shared.group_version import GroupVersion
-from services.shared.topology.role import Role
+from services.shared.topology.role import REPLACED, Role
 
 MAX_FORGOTTEN: Final = 100
 MAX_OTHER_EFFECTS: Final = 100
@@ -31,8 +31,6 @@ _AFTER_PUBLICATION: Final = {
     Role.RIVAL: Role.DEPOSED,
     Role.REPLICA: Role.LEFT,
 }
-_KEPT_BY_RESTORE: Final = frozenset({Role.DEPOSED, Role.FENCED, Role.DIVERGED, Role.COPYING})
-"""Roles that keep a server from taking writes. An outdated one is harmless, and no reading could replace it."""
 _FIELDS_KEPT_BY_RESTORE: Final = (
     "subcluster",
     "drift",
@@ -289,7 +287,7 @@ def _after_publication(member: ClusterMember) -> ClusterMember:
 
 def _restored(member: ClusterMember) -> ClusterMember | None:
     """Return what no reading can show of a member: a role that forbids writes, its standby, and its data's history."""
-    if member.role in _KEPT_BY_RESTORE:
+    if member.role in REPLACED:  # An outdated such role is harmless, and no reading could replace it.
         return replace(member, acknowledged=b"")  # It may have been the primary again, and have acknowledged more.
     bare = ClusterMember(member.server_uuid, member.endpoint, Role.LEFT if member.subcluster else Role.REPLICA)
     kept = replace(bare, **{name: getattr(member, name) for name in _FIELDS_KEPT_BY_RESTORE})
