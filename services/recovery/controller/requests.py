@@ -56,7 +56,14 @@ from services.recovery.core.model.errors import (
 from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.operations import Clone, InstallSemiSync, Operation, PersistOptions
 from services.recovery.core.model.plan import Plan, PlanRefusal
-from services.recovery.core.model.recovery import AUTOMATIC, UNCONDITIONAL, Precondition, Recovery, RecoveryOptions
+from services.recovery.core.model.recovery import (
+    AUTOMATIC,
+    NO_OPTIONS,
+    UNCONDITIONAL,
+    Precondition,
+    Recovery,
+    RecoveryOptions,
+)
 from services.recovery.core.model.servers.inventory import describe_restart_risk, why_not_cloned
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
@@ -746,7 +753,7 @@ class Requests:
 
 
 def _with_options(attachment: Recovery, options: RecoveryOptions) -> Recovery:
-    return attachment if options == RecoveryOptions() else replace(attachment, options=options)
+    return attachment if options == NO_OPTIONS else replace(attachment, options=options)
 
 
 def _candidate_reasons(planned: Plan) -> dict[str, str]:

@@ -128,8 +128,7 @@ def _require_no_new_transactions(work: Work[AttachCommand], primary: InstanceKey
     if get_received(stopped, former) == get_received(compared, former):
         return
     try:
-        with work.reader(primary) as session:
-            other = session.read_server(Instance(primary))
+        other = work.read_other(primary)
     except MysqlError as error:
         raise StepFailed(f"{primary} could not be read: {describe(error)}") from None
     if isinstance(compare(stopped, other), Has) or why_only_copy(stopped, former, [other]):
@@ -192,13 +191,11 @@ def _why_not_applying(work: AnyWork, before: Instance, source: InstanceKey) -> s
     Running threads prove nothing: both start before the first transaction arrives.
     """
     try:
-        with work.reader(source) as session:
-            target = session.read_server(Instance(source)).executed_gtid_set
+        target = work.read_other(source).executed_gtid_set
     except MysqlError as error:
         return f"{source} could not be read: {describe(error)}"
     state = before
-    for _ in polls(_TRIAL):
-        work.guard.check_wait()
+    for _ in work.polls(_TRIAL):
         state = work.read()
         channel = state.channel_from(source)
         if channel is None or channel.has_stopped_thread:

@@ -16,7 +16,7 @@ from services.recovery.core.model.operations import (
     WaitForClients,
     WaitForLongWrites,
 )
-from services.recovery.core.model.recovery import RecoveryOptions
+from services.recovery.core.model.recovery import NO_OPTIONS
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.block import AwaitWritesCommand, AwaitWritesResult, BlockCommand, BlockResult
 from services.recovery.core.model.steps.command import StepResult
@@ -49,7 +49,7 @@ def await_writes(work: Work[AwaitWritesCommand]) -> StepResult:
 
 
 def _left_alone(work: AnyWork, write: OpenWrite) -> str:
-    options = work.command.recovery.options or RecoveryOptions()
+    options = work.command.recovery.options or NO_OPTIONS
     if options.kill_long_writes:
         return f"{write}, and its rollback takes too long"
     remedy = "repeat this when it has ended" if options.wait_for_writes else "wait for it with `--wait-for-writes 5m`"

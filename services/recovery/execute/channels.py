@@ -11,7 +11,6 @@ from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import ChangeSource, SetNetTimeout, StartReplica
 from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.recovery.core.model.servers.replicate_from import choose_source_endpoint
-from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.advice.login import refused_login_remedy
 from services.shared.mysql.errors import MysqlError
@@ -65,8 +64,7 @@ def when_applied(
 ) -> Instance:
     """Return a replica that no longer receives, once it has applied all, or enough, or its applier has stopped."""
     state = work.instance
-    for _ in polls(work.limits.freeze):
-        work.guard.check_wait()
+    for _ in work.polls(work.limits.freeze):
         state = work.read()
         if has_applied_relay_log(state, source) or not state.applies_from(source) or is_enough(state):
             break

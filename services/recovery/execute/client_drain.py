@@ -23,7 +23,6 @@ from typing import Final
 
 from services.recovery.core.model.operations import Kill, KillIdle, WaitForLongWrites
 from services.recovery.execute.session import MAY_NOT_KILL, NO_SUCH_SESSION, ApplicationSession, OpenWrite
-from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, describe
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s, sleep
@@ -145,8 +144,7 @@ def await_long_writes(work: AnyWork, wait: WaitForLongWrites) -> OpenWrite | Non
         MysqlError: The server did not respond.
     """
     refusal = None
-    for _ in polls(wait.timeout):
-        work.guard.check_wait()
+    for _ in work.polls(wait.timeout):
         writes = work.session.open_writes()
         old = (write for write in writes if write.age >= work.limits.long_transaction)
         if (refusal := costly_write(writes) or next(old, None)) is None:

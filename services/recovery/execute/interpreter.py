@@ -226,24 +226,24 @@ def _position(work: AnyWork, of: PositionOf, channel_name: str | None = None) ->
 def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
     """Return when the server has reached the goal of a wait, or raise `StepFailed`."""
     channel = before.channel_named(wait.channel)
-    if isinstance(wait, WaitForReplication):
-        _await_replication(work, wait, channel)
-        return
-    if isinstance(wait, WaitForLogin):
-        _await_login(work, wait, channel)
-        return
-    if isinstance(wait, WaitForSource):
-        _await_source(work, wait)
-        return
-    if isinstance(wait, ObserveWorkload):
-        _observe_workload(work, wait)
-        return
-    if isinstance(wait, WaitForBatch):
-        _await_batch(work, wait)
-        return
+    match wait:
+        case WaitForReplication():
+            _await_replication(work, wait, channel)
+        case WaitForLogin():
+            _await_login(work, wait, channel)
+        case WaitForSource():
+            _await_source(work, wait)
+        case ObserveWorkload():
+            _observe_workload(work, wait)
+        case WaitForBatch():
+            _await_batch(work, wait)
+        case _:
+            _await_condition(work, wait, channel)
+
+
+def _await_condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) -> None:
     is_reached = _condition(work, wait, channel)
-    for _ in polls(wait.timeout):
-        work.guard.check_wait()
+    for _ in work.polls(wait.timeout):
         state = work.read()
         if is_reached(state):
             return
@@ -259,8 +259,7 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
 
 
 def _await_batch(work: AnyWork, wait: WaitForBatch) -> None:
-    for _ in polls(wait.timeout):
-        work.guard.check_wait()
+    for _ in work.polls(wait.timeout):
         state = work.read()
         channel = state.channel_named(wait.channel)
         is_stopped = channel is None or channel.is_applier_stopped
@@ -298,11 +297,9 @@ def _await_source(work: AnyWork, wait: WaitForSource) -> None:
         raise StepFailed(thread_errors(None))
     received = channel.received_gtid_set
     if work.session.dialect.mariadb:  # Its set includes the domains of all other channels.
-        with work.reader(work.command.source) as old_source:
-            received = old_source.read_server(Instance(old_source.key)).executed_gtid_set
+        received = work.read_other(work.command.source).executed_gtid_set
     with work.reader(wait.source) as source:
-        for _ in polls(wait.timeout):
-            work.guard.check_wait()
+        for _ in work.polls(wait.timeout):
             if has_reached_gtids(source.read_server(Instance(wait.source)), received):
                 return
     raise StepFailed(
@@ -311,8 +308,7 @@ def _await_source(work: AnyWork, wait: WaitForSource) -> None:
 
 
 def _observe_workload(work: AnyWork, wait: ObserveWorkload) -> None:
-    for _ in polls(wait.timeout):
-        work.guard.check_wait()
+    for _ in work.polls(wait.timeout):
         if problem := work.session.gtid_readiness().why_unsafe:
             raise StepFailed(problem)
 
@@ -338,8 +334,7 @@ def _watch_applier(work: AnyWork, wait: WaitForReplication, before: ReplicationC
     transaction takes longer to fail, so after an error the watch continues until the applier has moved on.
     """
     earliest_end_s = monotonic_s() + _WATCH_S
-    for _ in polls(wait.timeout):
-        work.guard.check_wait()
+    for _ in work.polls(wait.timeout):
         if (channel := work.read().channel_from(wait.source)) is None or channel.has_stopped_thread:
             return channel
         is_past_error = not before.has_applier_failed or channel.executed_position != before.executed_position
@@ -353,8 +348,7 @@ def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) ->
     if isinstance(wait, WaitForAnonymous):
         return lambda _: not work.session.gtid_readiness().anonymous_count
     if isinstance(wait, WaitForTransactions):
-        with work.reader(wait.of) as session:
-            gtids = session.read_server(Instance(wait.of)).executed_gtid_set
+        gtids = work.read_other(wait.of).executed_gtid_set
         return lambda state: has_reached_gtids(state, gtids)
     if channel is None:
         raise StepFailed(thread_errors(None))

@@ -146,8 +146,7 @@ def _require_account(work: AnyWork, user: str) -> None:
 def _require_member_or_blank(work: AnyWork, state: Instance) -> None:
     if state.cluster_id == work.command.recovery.cluster_id:
         return
-    with work.reader(work.command.successor) as session:
-        primary = session.read_server(Instance(session.key))
+    primary = work.read_other(work.command.successor)
     is_earlier_copy = bool(state.executed_gtid_set) and compare(state, primary) == Same()
     if not is_earlier_copy and (table := work.session.any_table(work.limits.statement)):
         raise StepFailed(f"it is neither a member of the cluster nor blank: it has the table {table}")

@@ -9,7 +9,6 @@ from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_
 from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import MysqlError
 from services.shared.topology.channel import ReplicationChannel
-from services.shared.topology.instance import Instance
 
 _DAMAGED: Final = (29, 1201, 1371, 1380, 1871, 1872)
 """The relay log, its index or the metadata of a channel cannot be opened."""
@@ -31,8 +30,7 @@ def renew_relay_log(work: AnyWork, channel: ReplicationChannel) -> None:
     """
     source, replica = channel.source, work.read()
     try:
-        with work.reader(source) as session:
-            only_copy = why_only_copy(replica, source, [session.read_server(Instance(source))])
+        only_copy = why_only_copy(replica, source, [work.read_other(source)])
     except MysqlError as error:
         raise StepFailed(
             f"its relay log is damaged, and is kept while {source} cannot be read: {describe(error)}"

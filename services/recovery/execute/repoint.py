@@ -199,7 +199,7 @@ def _can_keep_applier(work: AnyWork, replica: Instance, source: InstanceKey, new
         return channel.is_receiver_stopped
     if channel.sql_delay:  # A stop interrupts the delay.
         return False
-    present = _read_other(work, new_source)
+    present = _try_read_other(work, new_source)
     return present is not None and present.executed_gtids.has_reached(backlog)
 
 
@@ -245,11 +245,10 @@ def _semi_sync_of(work: AnyWork, server: InstanceKey) -> SemiSync:
         return SemiSync()
 
 
-def _read_other(work: AnyWork, server: InstanceKey) -> Instance | None:
+def _try_read_other(work: AnyWork, server: InstanceKey) -> Instance | None:
     """Return another server as it is now; None if it cannot be read."""
     try:
-        with work.reader(server) as session:
-            return session.read_server(Instance(server))
+        return work.read_other(server)
     except MysqlError:
         return None
 
@@ -357,7 +356,7 @@ def _errant_gtids(work: Work[RepointCommand]) -> str:
     """Return the errant transactions of an old primary; empty if there are none, or if they are not known."""
     if work.command.recovery.promotion_position is not None:
         return ""  # Without GTID the end of its binary log shows this: see `_place`.
-    state, present = work.read(), _read_other(work, work.command.successor)
+    state, present = work.read(), _try_read_other(work, work.command.successor)
     if present is None:
         return ""
     extra = compare(state, present)  # Nothing is deleted, and the loss of the recovery covers what is unknown.

@@ -16,7 +16,6 @@ from services.recovery.execute.work import AnyWork, describe
 from services.shared.mysql.errors import MysqlError
 from services.shared.mysql.extra_transactions import Same, compare
 from services.shared.runtime.clock import monotonic_s
-from services.shared.topology.instance import Instance
 
 _GRACE: Final = timedelta(milliseconds=100)
 """How long running statements may take to end by themselves."""
@@ -31,8 +30,7 @@ def suspend(work: AnyWork) -> StepResult:
         _end_writes(work)
         return work.done("read-only; its waiting commits have ended without a result for their clients", work.read())
     try:
-        with work.reader(member) as session:
-            ahead = session.read_server(Instance(member))
+        ahead = work.read_other(member)
     except MysqlError as error:
         return work.failed(f"{member} could not be read: {describe(error)}")
     _end_writes(work)

@@ -107,9 +107,20 @@ class Work[CommandT_co: Command]:
         """Return a session, not open, that reads another server and waits for it as long as for this one."""
         return self.adapter.session(key, retry=self.session.retry)
 
+    def read_other(self, key: InstanceKey) -> Instance:
+        """Return the current state of another server."""
+        with self.reader(key) as session:
+            return session.read_server(Instance(key))
+
     def companion(self) -> Session:
         """Return a second session, not open, that acts under the lock of the first one while that one waits."""
         return self.adapter.session(self.session.key, self.session.token).act_for(self.session)
+
+    def polls(self, within: timedelta) -> Iterator[None]:
+        """Yield for each poll of a wait that ends early if the guard says so; see `LeaseGuard.check_wait`."""
+        for _ in polls(within):
+            self.guard.check_wait()
+            yield
 
     def clients(self) -> list[Client]:
         return self.session.clients(stalled=self.instance.stalled)

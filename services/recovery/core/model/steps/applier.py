@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from services.recovery.core.model.recovery import PromotionPosition, RecoveryOptions
+from services.recovery.core.model.recovery import NO_OPTIONS, PromotionPosition
 from services.recovery.core.model.servers.positions import with_relay_log_applied
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
@@ -44,7 +44,7 @@ class ApplierCommand(Command):
         return self.step.source
 
     def begin(self, run: RunState) -> Command:
-        recovery, options = self.recovery, self.recovery.options or RecoveryOptions()
+        recovery, options = self.recovery, self.recovery.options or NO_OPTIONS
         received_sets = (
             candidate.received_gtid_set for candidate in recovery.candidates if candidate.instance == self.holder
         )
