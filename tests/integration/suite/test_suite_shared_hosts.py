@@ -68,6 +68,12 @@ async def test_database_of_the_leaders_host_takes_all_processor_time_and_then_fi
     async with install_world(_LAYOUT, Environment(shared_hosts=True, shared_disks=True), applications=False) as world:
         (primary, replica), leader = world.servers, world.nodes[0]
         await world.run_agents(world.servers)
+        for server in (replica, primary):  # The lab's agents keep no option file, so the nodes must see each start.
+            await await_health(world)
+            await server.kill()
+            await server.start()
+            await await_health(world)
+            await world.require(f"switchover {CLUSTER} --to {server} --reason test")
         await world.require(f"policy set {CLUSTER} --durability strict --degrade-after 5s --reason test")
         await await_health(world)
         assert "--router" in await world.require("status"), "the next step"
