@@ -129,7 +129,9 @@ class ChangeContext:
 
     @property
     def primary(self) -> InstanceKey | None:
-        """The endpoint of the primary in the record, or None if the cluster is not published."""
+        """The endpoint under which discovery lists the recorded primary, or None if the cluster is not published."""
+        if (primary := self.cluster.primary) is not None and primary.instance is not None:
+            return primary.key
         return None if self.cluster.record is None else self.cluster.record.endpoint
 
     @property

@@ -370,3 +370,11 @@ def test_start_does_not_wait_for_a_source_that_is_down(kind: ChangeKind, source:
     cluster = cluster_of(source, stopped(), record=record_of(source))
     (step,) = plan_change(ChangeContext(cluster, ChangeRequest(kind, key("a")))).steps
     assert isinstance(step.operations[-1], WaitForReplication) is (source is ALIVE)
+
+
+@pytest.mark.parametrize(("is_same_server", "refusal"), [(True, R.NOT_A_REPLICA), (False, None)])
+def test_primary_is_recognised_while_discovery_lists_it_under_another_name(is_same_server: bool, refusal) -> None:
+    listed = replace(ALIVE if is_same_server else running(), other_endpoints=(key("alias"),))
+    cluster = cluster_of(ALIVE, listed, record=record_of(replace(ALIVE, key=key("alias"))))
+    request = ChangeRequest(K.DRAIN_CLIENTS, listed.key, timeout=timedelta(seconds=1))
+    assert plan_change(ChangeContext(cluster, request)).refusal is refusal
