@@ -49,7 +49,7 @@ class Session(Protocol):
     def data_received(self, data: bytes) -> None:
         """Answer what has come completely."""
         self._received += data
-        while len(self._received) >= 4:
+        while len(self._received) >= 4 and not self._transport.is_closing():
             end = 4 + int.from_bytes(self._received[:3], "little")
             if len(self._received) < end:
                 return
