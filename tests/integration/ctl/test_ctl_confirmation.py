@@ -88,7 +88,8 @@ async def test_node_that_would_carry_out_a_dry_run_gets_none(answer: str, count:
 async def test_group_version_is_read_once() -> None:
     answers = {
         "Acknowledge": policy_pb2.AcknowledgeResponse(impact=LOSS),
-        "GetStatus": GetStatusResponse(group_version=4),
+        # Without a leader, the command would repeat its request for as long as an election may take.
+        "GetStatus": GetStatusResponse(group_version=4, leader={"name": "node1"}, applied_index=1),
     }
     counts = []
     for option in ("--yes", ""):
