@@ -47,9 +47,14 @@ async def run_on_server(command: Command, guard: LeaseGuard, runner: RecoveryRun
         # A failover must not wait for a statement on a hung server. The end of this recovery aborts its sessions.
         if runner.cancelled:
             return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {runner.cancelled}")
-        return await runner.unless_cancelled(step, node.executor.execute(command, guard))
-    execute = runner.unless_needless if command.is_dispensable else node.executor.execute
-    return await runner.guard_refusal(step) or await execute(command, guard)
+        call = _run_guarded(command, guard, runner) if command.is_guarded else node.executor.execute(command, guard)
+        return await runner.unless_cancelled(step, call)
+    return await _run_guarded(command, guard, runner)
+
+
+async def _run_guarded(command: Command, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:
+    execute = runner.unless_needless if command.is_dispensable else runner.node.executor.execute
+    return await runner.guard_refusal(command.step) or await execute(command, guard)
 
 
 async def freeze(command: Command, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:

@@ -488,6 +488,7 @@ class RecoveryRunner:
         machine = self.machine
         machine.observe((), self._newest.snapshot(), utc_now())
         await self._read(machine.find_servers_to_read(step))
+        await self._read(machine.find_sources_to_read(step))
         if machine.check_guards(step) is None:
             return None
         # Readings of different moments can contradict each other. Only a refusal that survives new ones counts.

@@ -352,6 +352,26 @@ class RecoveryMachine:
                 due_servers.append(member)
         return due_servers
 
+    def find_sources_to_read(self, step: Step) -> list[Instance]:
+        """Return the sources that must be read too, because only they have what a step deletes from a relay log.
+
+        Example: db2 is stopped with GTID 101 in its relay log, and db1 has just died. Its last probe still shows 101.
+        A start of db2 on MariaDB would delete the only reachable copy.
+        """
+        run = self.run
+        if step.instance is None or not get_command_class(step).is_guarded:
+            return []
+        server = run.server(step.instance)
+        return [
+            source
+            for source in run.servers(_find_discarded_relay_logs(step, server))
+            if source.responds
+            and ((read_time := run.read_times.get(source.key)) is None or run.now - read_time > _MAX_READING_AGE)
+            and why_only_copy(
+                server, source.key, (other for other in run.situation().servers if other.key != source.key)
+            )
+        ]
+
     def check_guards(self, step: Step) -> GuardResult | None:
         """Return a failed result if the step would break an invariant, or None if it may be executed.
 
