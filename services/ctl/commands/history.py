@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import json
+import re
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -36,6 +37,7 @@ lazy from services.shared.mapping import time_to_proto
 _LOOK_AGAIN_S: Final = 1.0
 _SCREEN: Final = 10
 _MANY: Final = 100
+_JSON_STRING: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"')
 _RECONCILIATIONS: Final = (pb.RECOVERY_KIND_RECONCILE, pb.RECOVERY_KIND_UPSTREAM, pb.RECOVERY_KIND_STANDBY)
 
 
@@ -104,7 +106,9 @@ class _Query:
     until: datetime | None
     limit: int
 
-    def recoveries_request(self, given: RecoveryFilter, *, everything: bool) -> pb.ListRecoveriesRequest:
+    def recoveries_request(
+        self, given: RecoveryFilter, *, everything: bool, with_steps: bool
+    ) -> pb.ListRecoveriesRequest:
         request = pb.ListRecoveriesRequest(
             cluster=self.cluster,
             instance=self.instance,
@@ -114,7 +118,7 @@ class _Query:
             since_time=time_to_proto(self.since),
             until_time=time_to_proto(self.until),
             page_size=min(self.limit, PAGE_SIZE),  # The group keeps no more than one page.
-            view=pb.RECOVERY_VIEW_FULL,
+            view=pb.RECOVERY_VIEW_FULL if with_steps else pb.RECOVERY_VIEW_BASIC,
         )
         request.MergeFrom(given.request)
         return request
@@ -122,14 +126,15 @@ class _Query:
     async def calls(self, given: CallFilter, *, with_dry_runs: bool) -> list[audit_pb2.AuditRecord]:
         request = audit_pb2.ListAuditRecordsRequest(since_time=time_to_proto(self.since))
         request.MergeFrom(given.request)
-        names = await self._names_of_cluster() if self.cluster else []
+        names = _quote(await self._names_of_cluster() if self.cluster else [])
+        instances = _quote([self.instance] if self.instance else [])
 
         def is_wanted(record: audit_pb2.AuditRecord) -> bool:
             return (
                 (with_dry_runs or not is_dry_run(record))
                 and self._is_in_period(record.start_time)
                 and (not names or _names_any(record, names))
-                and (not self.instance or _names_any(record, [self.instance]))
+                and (not instances or _names_any(record, instances))
             )
 
         return await self._newest(
@@ -184,9 +189,13 @@ class _Query:
         return entries[: self.limit]
 
 
-def _names_any(record: audit_pb2.AuditRecord, names: Sequence[str]) -> bool:
+def _quote(names: Sequence[str]) -> set[str]:
+    return {json.dumps(name, ensure_ascii=False) for name in names}
+
+
+def _names_any(record: audit_pb2.AuditRecord, quoted_names: set[str]) -> bool:
     """Return whether a call has one of the names as a whole value: `shop` is not `shop2`."""
-    return any(json.dumps(name, ensure_ascii=False) in record.arguments + record.replaced for name in names)
+    return any(not quoted_names.isdisjoint(_JSON_STRING.findall(text)) for text in (record.arguments, record.replaced))
 
 
 @command()
@@ -245,7 +254,8 @@ async def history(
         *parse_period(since, until),
         limit or (_SCREEN if is_screen else _MANY),
     )
-    request = query.recoveries_request(recovery_filter, everything=everything)
+    with_steps = watch or session.output is not OutputFormat.TEXT  # A watch shows a recovery again after each step.
+    request = query.recoveries_request(recovery_filter, everything=everything, with_steps=with_steps)
     recoveries = recoveries or bool(recovery_filter.request.ListFields())
     calls = calls or bool(call_filter.request.ListFields())
     if following:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Annotated, Final
 
@@ -15,6 +16,7 @@ from services.ctl.arguments import OnlyClusterArgument, ReasonOption, parse_requ
 from services.ctl.client import ANALYSIS, HEALTH, TOPOLOGY, Suite, expected_epoch, get_health
 from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
+from services.ctl.output import all_pages
 from services.ctl.prompt import can_ask, require_consent
 from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import enum_word, good, line
@@ -107,7 +109,17 @@ async def _report(suite: Suite, cluster: str) -> analysis_pb2.PreflightResponse:
 
 
 async def _report_fleet(suite: Suite) -> analysis_pb2.PreflightResponse:
-    report = await suite.all(ANALYSIS, lambda stub: stub.Preflight, analysis_pb2.PreflightRequest())
+    read_count = 0
+
+    async def read_page(request: analysis_pb2.PreflightRequest) -> analysis_pb2.PreflightResponse:
+        nonlocal read_count
+        page = await suite.first(ANALYSIS.call(lambda stub: stub.Preflight, request))
+        read_count += len(page.read)
+        if page.next_page_token:
+            sys.stderr.write(f"primacy: {read_count} servers are checked; reading further clusters\n")
+        return page
+
+    report = await all_pages(read_page, analysis_pb2.PreflightRequest())
     await _complete_remedies(suite, report)
     try:
         health = await _settled_health(lambda _: get_health(suite, ""))

@@ -111,7 +111,8 @@ _OPERATIONS: Final = msgspec.msgpack.Decoder(tuple[Dialect, _Stored, _Stored])
 
 
 def _shortened(value: Any, longest: int, *names: str) -> Any:
-    return replace(value, **{name: abbreviated(getattr(value, name), longest) for name in names})
+    long_ones = {name: abbreviated(text, longest) for name in names if len(text := getattr(value, name)) > longest}
+    return replace(value, **long_ones) if long_ones else value
 
 
 def step_to_proto(step: Step, *, journal: bool = False) -> pb.Step:

@@ -53,8 +53,8 @@ class FakeNode:
     """What a node responds.
 
     Attributes:
-        answers: By name of the RPC: a message, an error to raise, for a stream a list of messages, or for a change a
-            future.
+        answers: By name of the RPC: a message, a function of the request, an error to raise, for a stream a list of
+            messages, or for a change a future.
         asked: Every request except `GetStatus`, with the name of its RPC, in order.
         down: Services that do not run.
     """
@@ -71,7 +71,7 @@ class FakeNode:
         value = self.answers[name]
         if isinstance(value, DomainError):
             raise value
-        return value
+        return value(request) if callable(value) else value
 
     async def stream(self, name: str, request: Any) -> AsyncIterator[Any]:
         """Yield what is set for a stream; at `SILENCE` say nothing any more."""

@@ -133,6 +133,18 @@ async def test_preflight_tells_by_its_code_whether_a_failover_would_break() -> N
     assert node.asked[0][1].cluster == "orders"
 
 
+async def test_preflight_of_a_fleet_shows_its_progress_between_pages() -> None:
+    pages = {"": {"read": [P, R], "next_page_token": "more"}, "more": {"read": ["x:3306"]}}
+    async with one_node(
+        Preflight=lambda request: analysis_pb2.PreflightResponse(**pages[request.page_token]),
+        GetHealth=health_pb2.GetHealthResponse(),
+    ) as node:
+        done = await ask(node, "preflight", "--output", "json")
+
+    assert json.loads(done.out)["read"] == [P, R, "x:3306"]
+    assert done.err == "primacy: 2 servers are checked; reading further clusters\n"
+
+
 async def test_hosts_are_listed_asked_for_and_cleared() -> None:
     refused = discovery_pb2.HostName(host="db1", addresses=["10.0.0.1"], canonical_name="db1", refused="parking")
     async with one_node(
@@ -444,6 +456,7 @@ async def test_history_of_a_cluster_has_its_recoveries_and_calls_on_one_timeline
     assert [call["method"] for call in json.loads(everything.out)["calls"]] == ["DryRun", "ByMember", "ByName"]
     usual, complete, _ = (request for name, request in node.asked if name == "ListRecoveries")
     assert (usual.cluster, complete.cluster, list(complete.kinds)) == ("orders", "orders", [])
+    assert (usual.view, complete.view) == (recovery_pb2.RECOVERY_VIEW_BASIC, recovery_pb2.RECOVERY_VIEW_FULL)
     assert recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY in usual.kinds
     assert recovery_pb2.RECOVERY_KIND_RECONCILE not in usual.kinds
     assert (partial.code, list(json.loads(partial.out))) == (4, ["recoveries"])
