@@ -148,7 +148,11 @@ class BinaryLogs:
             details = await executor.details(replace(request, check_only=True), server)
             growth_bytes = watch.note_listing(details.binary_logs) if details.binary_logs else 0
             if (disk := disk_of(report, details.log_directory)) is not None:
-                disk = replace(disk, growth_bytes=growth_bytes, backlog_bytes=self._backlog_bytes(server))
+                backlog_bytes = self._backlog_bytes(server)
+                if (source_bytes := self._growth_of_sources(server)) is not None:
+                    # A replica that has just caught up has logged much more than it will from now on.
+                    growth_bytes = min(growth_bytes, backlog_bytes + source_bytes)
+                disk = replace(disk, growth_bytes=growth_bytes, backlog_bytes=backlog_bytes)
             is_low = disk is not None and disk.free_percent < LOW_PERCENT
             is_low = is_low or bool(compute_excess_bytes(policy, details.binary_logs, disk))
             if is_low and details.binary_logs:
@@ -187,6 +191,12 @@ class BinaryLogs:
                 replace(request, retention=policy, log_disk=disk, owner="primacy", reason=reason), server, watch
             )
         return True
+
+    def _growth_of_sources(self, server: Instance) -> int | None:
+        """Return how much the sources of a read-only replica have logged lately; None if that is not known."""
+        watches = [self._watches.get(source) or _Watch() for source in server.sources]
+        is_known = server.read_only and watches and all(len(watch.listings) > 1 for watch in watches)
+        return sum(estimate_growth(watch.listings) for watch in watches) if is_known else None
 
     def _backlog_bytes(self, replica: Instance) -> int:
         """Return what a replica has yet to write to its relay log and its binary log, by the logs of its sources."""
