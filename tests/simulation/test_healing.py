@@ -140,7 +140,7 @@ def test_primary_that_is_suspended_for_a_copy_takes_writes_again(end: str, flavo
 @pytest.mark.parametrize(
     ("victim", "flavor"), [("drop-in", Flavor.MARIADB), ("host", Flavor.MYSQL), ("leader", Flavor.MARIADB)]
 )
-def test_crash_at_each_step_of_a_rewind_needs_no_operator(victim: str, flavor: Flavor) -> None:
+def test_crash_in_a_rewind_needs_an_operator_only_if_an_ordered_cut_is_left_out(victim: str, flavor: Flavor) -> None:
     async def script(fleet: Fleet) -> None:
         for step in STEPS:
             primary = fleet.clusters[0].rightful
@@ -157,6 +157,11 @@ def test_crash_at_each_step_of_a_rewind_needs_no_operator(victim: str, flavor: F
             nemesis = Nemesis(fleet, Event(Fault(Action.KILL), 0, None, 1), {})
             assert await nemesis.start_with_crash(agent, fleet.nodes[0] if victim == "leader" else victim, step)
             await wait(fleet, 1)
+            if victim == "drop-in" and step in ("save", "saved"):
+                # The cut was ordered, so GTIDs that are still there look like commits that have completed.
+                await wait(fleet, 5)
+                assert "clients may have seen committed" in " ".join(status(fleet).split()), step
+                assert await fleet.workstation.run(f"server rebuild {primary.key} --yes")
             assert await fleet.world.until(lambda: is_whole(fleet) and is_promising(fleet), 40), step
 
     run(script, THREE, STRICT, flavor, agents=Agents.ALL, has_drop_in=True, flaps=True, node_count=1)

@@ -69,7 +69,7 @@ def measure_actual_loss(
     # extra transactions unacknowledged, or covers exactly these. Otherwise classify again.
     extra = recovery.extra
     if has_rewound_gtids(cluster.record_at(former.key), extra_gtids):
-        reason = "it has GTIDs that its rewind has cut, so their commits have completed"
+        reason = "it still has GTIDs that its rewind was to cut, so their commits may have completed"
         extra = ExtraTransactions(possibly_acknowledged=str(extra_gtids), reason=reason)
     elif (
         extra is not None
