@@ -112,7 +112,10 @@ class Watch:
     def _twice(self, function: Any, mutants: Sequence[Mutant]) -> CodeType:
         variants = {mutant.name: _like(function, _compiled(mutant.tree(is_mutated=True))) for mutant in mutants}
         self._variants[number := len(self._variants)] = _like(function, function.__code__), variants
-        return _compiled(ast.parse(f"def call(*values, **named): return {_WATCH}.call({number}, values, named)"))
+        result = f"{_WATCH}.call({number}, values, named)"
+        if inspect.isgeneratorfunction(function):  # Python accepts only code of the same kind.
+            result = f"(yield from {result})"
+        return _compiled(ast.parse(f"def call(*values, **named): return {result}"))
 
     def call(self, number: int, values: Sequence[Any], named: dict[str, Any]) -> Any:
         """Return the result of a pure function, after a comparison with its mutants."""
