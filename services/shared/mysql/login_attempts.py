@@ -11,6 +11,7 @@ from __future__ import annotations
 import socket
 import ssl
 import threading
+import weakref
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -30,6 +31,11 @@ class Login(NamedTuple):
     password: str
 
 
+def _close_all(unanswered: dict[Login, socket.socket]) -> None:
+    for connection in unanswered.values():
+        connection.close()
+
+
 class LoginAttempts:
     """The unanswered logins of a process, and the refusals that explain them; thread-safe."""
 
@@ -37,6 +43,7 @@ class LoginAttempts:
         self._lock = threading.Lock()
         self._unanswered: dict[Login, socket.socket] = {}
         self._refusals: dict[Login, MysqlError] = {}
+        weakref.finalize(self, _close_all, self._unanswered)  # It belongs to shared settings, which nothing closes.
 
     def await_turn(self, login: Login, within_s: float, is_aborted: Callable[[], bool]) -> None:
         """Return when no earlier attempt is unanswered.
