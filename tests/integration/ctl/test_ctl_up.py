@@ -130,7 +130,8 @@ async def test_node_restarts_as_a_whole_when_a_service_fails(tmp_path: Path) -> 
         await eventually(lambda: _is_logged(tmp_path, "recovery.lease_acquired"), within=60)
         _, hard_limit = resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE)
         resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (0, hard_limit))  # Each write to a file fails.
-        change = asyncio.create_task(primacy("setting", "set", "recoveries", "off", "--reason=test", "--nodes", nodes))
+        write = "setting", "set", "recoveries", "off", "--reason=test", "--nodes", nodes
+        change = asyncio.create_task(primacy(*write, within_s=240))  # It waits through the restart.
         await eventually(lambda: node.said("crashed"), within=120, message=lambda: node.events)
         resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (hard_limit, hard_limit))
         await eventually(lambda: len(node.said("ready")) == 2, within=120, message=lambda: node.events)
