@@ -29,7 +29,7 @@ from services.shared.runtime.rpc.forwarding import NEVER, ForwardInterceptor
 from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.rpc.status import parse_error
-from tests.support.recovery.node import FINDING, Node, dead_primary, running
+from tests.support.recovery.node import Node, dead_primary, running
 
 FAILED = "p"
 REQUEST = "0b8e4d3a-0000-4000-8000-0000000000ab"
@@ -79,7 +79,7 @@ async def follower_of(leader: Served) -> AsyncIterator[Served]:
 
 
 async def test_follower_has_the_leader_start_a_recovery(leader: Served, follower: Served) -> None:
-    leader.node.node_state.change_findings((FINDING,), (), first=False)
+    leader.node.report_for_operator()
     request = pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED, owner="ada")
     started = (await follower.stub.StartRecovery(request, timeout=10)).recovery
     assert (started.recovery_id, started.started_by) == (REQUEST, "ada")
@@ -92,7 +92,7 @@ async def test_nodes_with_certificates_carry_calls_as_well(tmp_path: Path) -> No
     first, second = (with_certificate(authority.issue(name)) for name in ("node1", "node2"))
     async with served(first) as leader, served(second) as follower:
         follow(follower, leader)
-        leader.node.node_state.change_findings((FINDING,), (), first=False)
+        leader.node.report_for_operator()
         await follower.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED), timeout=10)
         assert (await leader.node.closed()).recovery_id == REQUEST
         async with open_channel(leader.endpoint) as channel:
@@ -135,7 +135,7 @@ async def test_leader_that_does_not_answer_is_named(follower: Served) -> None:
 
 
 async def test_recovery_that_was_just_started_is_found(leader: Served) -> None:
-    leader.node.node_state.change_findings((FINDING,), (), first=False)
+    leader.node.report_for_operator()
     await leader.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED))
     watch = leader.stub.WatchRecovery(
         pb.WatchRecoveryRequest(recovery_id=REQUEST, view=pb.RECOVERY_VIEW_FULL), timeout=10

@@ -25,7 +25,7 @@ from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.runtime.rpc.status import parse_error
 from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.node import FINDING, Node, dead_primary, running
+from tests.support.recovery.node import Node, dead_primary, running
 from tests.support.recovery.topologies import CLUSTER, primary, replica
 
 FAILED = "p"
@@ -62,7 +62,7 @@ async def refused(call: Any) -> tuple[grpc.StatusCode, str, dict[str, str]]:
 
 
 async def test_recovery_is_started_watched_and_listed(served: Served) -> None:
-    served.node.node_state.change_findings((FINDING,), (), first=False)
+    served.node.report_for_operator()
     started = await served.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED, owner="ada"))
     assert (started.recovery.recovery_id, started.recovery.started_by) == (REQUEST, "ada")
     await served.node.closed()
@@ -84,7 +84,7 @@ async def test_recovery_is_started_watched_and_listed(served: Served) -> None:
 async def test_short_id_names_a_recovery(served: Served) -> None:
     request = pb.GetRecoveryRequest(recovery_id=REQUEST[:8].upper())
     assert (await refused(served.stub.GetRecovery(request)))[1] == "RECOVERY_UNKNOWN"
-    served.node.node_state.change_findings((FINDING,), (), first=False)
+    served.node.report_for_operator()
     await served.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED))
     await served.node.closed()
     served.node.echo()
@@ -96,7 +96,7 @@ async def test_short_id_names_a_recovery(served: Served) -> None:
 
 
 async def test_last_message_of_a_watch_is_the_result(served: Served) -> None:
-    served.node.node_state.change_findings((FINDING,), (), first=False)
+    served.node.report_for_operator()
     await served.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED))
     await served.node.closed()
     served.node.echo()
@@ -167,7 +167,7 @@ async def test_start_is_refused_with_the_reason(served: Served) -> None:
 async def test_no_candidate_is_told_per_replica(served: Served) -> None:
     fleet = FakeFleet(primary(), replica("a", promotion_rule=PromotionRule.MUST_NOT))
     served.node.node_state.replace_topology(fleet.snapshot())
-    served.node.node_state.change_findings((FINDING,), (), first=False)
+    served.node.report_for_operator()
     with pytest.raises(grpc.aio.AioRpcError) as refusal:
         await served.stub.StartRecovery(pb.StartRecoveryRequest(instance=FAILED))
     status = rpc_status.from_call(refusal.value)  # type: ignore[arg-type]  # AioRpcError has what it needs.

@@ -12,7 +12,7 @@ from typing import Final
 from google.protobuf.message import Message
 
 from lab.eventually import eventually
-from lab.nodes.registry_items import registry_after
+from lab.nodes.registry_items import registry_after, setting_item
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import ConsensusLeader, Finding
@@ -145,6 +145,11 @@ class Node:
         registry = registry_after(self.node_state.registry, *items, revision=self.node_state.registry.policy_revision)
         self.node_state.change_registry(as_asynchronous(registry, self._planning), complete=True)
         self.app.consider()
+
+    def report_for_operator(self) -> None:
+        """Report the dead primary with automatic recoveries off, so that no failover races with a request."""
+        self.apply_registry(setting_item("recoveries", "off"))
+        self.node_state.change_findings((FINDING,), (), first=False)
 
     def echo(self) -> None:
         """Let the streams of the journal and of the records of clusters deliver everything."""
