@@ -19,8 +19,7 @@ processes of `primacy up`, itself included.
 There are `RUNS` failovers for each `DURABILITY`, by default with no policy. The killed primary rejoins.
 With `CORES=0.5`, as root, the nodes and servers share a quota of that many cores from ten seconds before each failover.
 
-Memory grows until the journal has its 1,000 recoveries and the Raft log its 4 MiB.
-`NODES=1 RUNS=0 SWITCHOVERS=1600` goes beyond both.
+Memory grows fastest until the journal has its 1,000 recoveries. `NODES=1 RUNS=0 SWITCHOVERS=2000` goes beyond that.
 """
 
 from __future__ import annotations
