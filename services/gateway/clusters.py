@@ -23,7 +23,7 @@ from services.gateway.directory import DirectoryFollower, PublishedPrimary, plai
 from services.gateway.evidence import evidence_about, is_safe_to_keep, list_members_to_probe
 from services.gateway.quorum import QuorumCheck
 from services.shared.replication.data_age import DownPrimary, down_primary
-from services.shared.replication.readiness import Readiness, readiness_of
+from services.shared.replication.readiness import Readiness, readiness_for_reads
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.convert import snapshot_from_proto
 from services.shared.topology.instance import Instance
@@ -190,12 +190,13 @@ class ClusterFollower:
         snapshot = snapshot_from_proto(response.snapshot)
         self.members = servers = {plain(str(key)): server for key, server in snapshot.instances.items()}
         snapshot_time, now = snapshot.snapshot_time, monotonic_s()
-        self.readiness = {endpoint: readiness_of(server) for endpoint, server in servers.items()}
+        primary = servers.get(self._primary.endpoint)
+        verdicts = readiness_for_reads(snapshot.instances, None if primary is None else primary.key)
+        self.readiness = {endpoint: verdicts[server.key] for endpoint, server in servers.items()}
         addresses = {endpoint: routed_address(server) for endpoint, server in servers.items()}
         if addresses != self._addresses:
             self._directory.notify_change()
         self._addresses, self._read_at = addresses, now
-        primary = servers.get(self._primary.endpoint)
         self.down = None if primary is None else down_primary(primary, servers.values())
         policy = self._directory.policy_of(self._primary)
         self._is_safe_to_keep = primary is not None and is_safe_to_keep(primary, servers.values(), policy)

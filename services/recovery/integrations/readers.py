@@ -9,7 +9,7 @@ from typing import Self
 
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.shared.replication.data_age import DownPrimary, down_primary
-from services.shared.replication.readiness import Readiness, readiness_of
+from services.shared.replication.readiness import Readiness, readiness_for_reads
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -33,7 +33,7 @@ class Readers:
         members = {server.key: server for server in snapshot.members(record.cluster_id)}
         primary = snapshot.known_as(record.endpoint)
         down = down_primary(members[primary], members.values()) if primary in members else None
-        replicas = {key: readiness_of(member) for key, member in members.items() if key != primary}
+        replicas = {key: verdict for key, verdict in readiness_for_reads(members, primary).items() if key != primary}
         distant = (member for member in record.members if member.subcluster in record.standbys)
         standbys = {snapshot.known_as(member.endpoint): member.subcluster for member in distant}
         return cls(replicas, standbys, down, primary in members and down is None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
@@ -40,6 +40,19 @@ def down_primary(primary: Instance, members: Iterable[Instance]) -> DownPrimary 
         return None
     contacts = (primary.reading.last_seen_time, *(channel.last_heartbeat_time for channel in channels))
     return DownPrimary(primary.key, max(filter(None, contacts), default=datetime.min.replace(tzinfo=UTC)))
+
+
+def list_intermediates(
+    replica: Instance, members: Mapping[InstanceKey, Instance], primary: InstanceKey | None
+) -> list[Instance]:
+    """Return the responding members through which a replica follows the primary, nearest first."""
+    chain, seen = [replica], {replica.key, primary}
+    for server in chain:
+        for key in server.sources:
+            if key not in seen and (source := members.get(key)) is not None and source.responds:
+                seen.add(key)
+                chain.append(source)
+    return chain[1:]
 
 
 def age_by(channel: ReplicationChannel, replica: Instance, down: DownPrimary | None) -> timedelta | None:

@@ -7,16 +7,17 @@ from __future__ import annotations
 
 import enum
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final, NamedTuple
 
 from services.shared.mysql.extra_transactions import never_sent, why_cannot_catch_up
-from services.shared.replication.data_age import DownPrimary, age_by
+from services.shared.replication.data_age import DownPrimary, age_by, list_intermediates
 from services.shared.topology.channel import REASONABLE_LAG, ReplicationChannel
 from services.shared.topology.drift import Drifts, Use, drift_text, handling_of
 from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.traits import TRAITS
@@ -153,6 +154,7 @@ class Readiness:
 
     replica: Instance
     reasons: tuple[Reason, ...]
+    intermediates: Sequence[Instance] = ()
 
     @property
     def grade(self) -> Grade:
@@ -176,10 +178,15 @@ class Readiness:
         return any(reason.kind is kind for reason in self.reasons)
 
     def data_age(self, down: DownPrimary | None = None) -> timedelta | None:
-        """Return how old its data was when it was read; None = not known."""
+        """Return how old its data was when it was read; None = not known.
+
+        It is no younger than that of its source: below a replica that is an hour behind, a server reports no lag
+        whenever it has applied all that it got.
+        """
         if any(reason.effect.hides_age for reason in self.reasons):
             return None
-        ages = [age_by(channel, self.replica, down) for channel in self.replica.channels]
+        chain = (self.replica, *self.intermediates)
+        ages = [age_by(channel, server, down) for server in chain for channel in server.channels]
         return None if None in ages else max(filter(None, ages), default=timedelta())
 
     def why_no_reads(self, max_lag: timedelta, down: DownPrimary | None = None) -> str:
@@ -187,7 +194,8 @@ class Readiness:
         if self.replica.downtime is not None:
             return "it is in downtime"
         if (age := self.data_age(down)) is None:
-            return next((reason.text for reason in self.reasons if reason.effect.hides_age), "it does not replicate")
+            stopped = "it or its source does not replicate" if self.intermediates else "it does not replicate"
+            return next((reason.text for reason in self.reasons if reason.effect.hides_age), stopped)
         return f"it lags by {age.total_seconds():.0f} s" if age > max_lag else ""
 
 
@@ -228,6 +236,7 @@ def readiness_of(
     ban: str = "",
     peers: Peers | None = None,
     primary: Instance | None = None,
+    intermediates: Sequence[Instance] = (),
     has_unchecked_restart: bool = False,
 ) -> Readiness:
     """Return the readiness of a replica.
@@ -240,6 +249,7 @@ def readiness_of(
         ban: Why the policy or the record of its cluster excludes it.
         peers: None: it is not compared with them. A failover needs that only for its next source.
         primary: If it does not respond, a lost connection to it is no failed check of the replica.
+        intermediates: The servers between it and the primary, whose lag and delay it inherits.
         has_unchecked_restart: The record of its cluster has a restart that may hide a skipped transaction.
     """
     channels = replica.channels_in_use if channel is None else (channel,)
@@ -261,8 +271,7 @@ def readiness_of(
         FailedCheck.DRIFT: handling_of(drifts).promoted is Use.LAST and drift_text(drifts),
         FailedCheck.STOPPED: any(_is_stopped(channel, primary) for channel in channels) and "it does not replicate",
         FailedCheck.LAGS: any(channel.lags() for channel in channels) and "it lags",
-        FailedCheck.DELAYED: any(channel.sql_delay > REASONABLE_LAG for channel in channels)
-        and "it is a delayed replica",
+        FailedCheck.DELAYED: _why_delayed(channels, intermediates),
         FailedCheck.UNCHECKED_RESTART: has_unchecked_restart
         and "its rows have not been verified since a restart that could hide a skipped transaction",
     }
@@ -270,9 +279,18 @@ def readiness_of(
         *(Reason(failed_check, text) for failed_check, text in texts.items() if text),
         *reasons_of(replica.shortfalls),
     ]
-    return Readiness(
-        replica, tuple(sorted(reasons, key=lambda reason: (-reason.effect.grade, -reason.effect.severity)))
-    )
+    reasons.sort(key=lambda reason: (-reason.effect.grade, -reason.effect.severity))
+    return Readiness(replica, tuple(reasons), intermediates)
+
+
+def readiness_for_reads(
+    members: Mapping[InstanceKey, Instance], primary: InstanceKey | None
+) -> dict[InstanceKey, Readiness]:
+    """Return the readiness of each member of a cluster, as routers need it."""
+    return {
+        key: readiness_of(member, intermediates=list_intermediates(member, members, primary))
+        for key, member in members.items()
+    }
 
 
 def reasons_of(shortfalls: Iterable[Shortfall]) -> Iterator[Reason]:
@@ -294,6 +312,13 @@ def _is_stopped(channel: ReplicationChannel, primary: Instance | None) -> bool:
     if primary is not None and primary.reading.has_failed and channel.source == primary.key:
         return not channel.is_applying  # A failover also stops the IO thread.
     return not channel.replicating
+
+
+def _why_delayed(channels: Iterable[ReplicationChannel], intermediates: Iterable[Instance]) -> str:
+    if any(channel.sql_delay > REASONABLE_LAG for channel in channels):
+        return "it is a delayed replica"
+    delayed = (source.key for source in intermediates if source.configured_delay > REASONABLE_LAG)
+    return next((f"it is below the delayed replica {source}" for source in delayed), "")
 
 
 def _own_ban(replica: Instance, drifts: Drifts) -> str:

@@ -23,7 +23,7 @@ from lab.nodes.certificates import trust_of
 from services.gateway.__main__ import serving
 from services.gateway.settings import GatewaySettings
 from services.shared.replication.data_age import DownPrimary, down_primary
-from services.shared.replication.readiness import readiness_of
+from services.shared.replication.readiness import readiness_for_reads, readiness_of
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.topology.convert import instance_from_proto
@@ -209,6 +209,33 @@ def replica(**channel: Any) -> topology_pb2.Instance:
 )
 def test_replicas_that_applications_may_read_from(found: topology_pb2.Instance, fit: bool) -> None:
     assert (readiness_of(instance_from_proto(found)).why_no_reads(timedelta(seconds=10)) == "") is fit
+
+
+@pytest.mark.parametrize(
+    ("second", "problem"),
+    [
+        pytest.param({"lag": timedelta(seconds=5)}, "", id="small-lag"),
+        pytest.param({"lag": timedelta(hours=1)}, "it lags by 3600 s", id="lag"),
+        pytest.param({"sql_state": topology_pb2.THREAD_STATE_OFF}, "it or its source does not replicate", id="stopped"),
+    ],
+)
+def test_data_of_a_replica_is_as_old_as_that_of_its_sources(second: dict[str, Any], problem: str) -> None:
+    """The chain is db1 -> db2 -> db3 -> db4. The primary db1 has a stopped channel of its own, which does not count."""
+    channels = [
+        {"source": "db2:3306", "sql_state": topology_pb2.THREAD_STATE_OFF},
+        {"source": "db1:3306", **second},
+        {"source": "db2:3306", "lag": timedelta()},
+        {"source": "db3:3306", "lag": timedelta()},
+    ]
+    servers = []
+    for number, channel in enumerate(channels, 1):
+        server = replica(**channel)
+        server.endpoint = f"db{number}:3306"
+        servers.append(instance_from_proto(server))
+
+    verdicts = readiness_for_reads({server.key: server for server in servers}, servers[0].key)
+
+    assert [verdicts[server.key].why_no_reads(timedelta(seconds=10)) for server in servers[2:]] == [problem] * 2
 
 
 CRASH_TIME = datetime(2026, 1, 1, tzinfo=UTC)

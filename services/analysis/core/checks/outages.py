@@ -506,10 +506,28 @@ def _of_slow_applier(replica: InstanceKey) -> Advice:
     )
 
 
+def _held_back(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Seen | None:
+    """Report a replica whose source is delayed more than it is. It reports no lag whenever it is idle."""
+    source, primary = view.at(channel.source), view.primary
+    if source is None or primary is None or source.key == primary.key or not source.responds:
+        return None
+    if source.configured_delay <= channel.sql_delay + view.context.lag:
+        return None
+    advice = by_hand(
+        f"move it with `primacy server relocate {replica.key} --below {primary.key}`",
+        "if that is intended, give it the same delay",
+    )
+    return Seen(replica.key, f"its source {source.key} is delayed by {_span(source.configured_delay)}", advice)
+
+
 def lagging(view: ClusterView) -> Iterator[Seen]:
-    """Report replicas that are behind by their own account, or by their positions although their threads run."""
+    """Report replicas that are behind by their own account, by the delay of their source, or by their positions."""
     reported = set()
     for replica, channel in view.following:
+        if seen := _held_back(replica, channel, view):
+            reported.add(replica.key)
+            yield seen
+            continue
         lag = channel.known_lag
         if lag is None or not channel.lags(view.context.lag) or not channel.is_applying:
             continue

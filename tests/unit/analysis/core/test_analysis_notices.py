@@ -50,6 +50,7 @@ from tests.unit.analysis.builders import (
 K = FindingKind
 P = a_primary()
 R1, R2 = a_replica(1), a_replica(2)
+DELAYED, BELOW_DELAYED = a_replica(1, lag=3600, delay=3600), with_channel(R2, source=R1.key)
 FORMER = replace(a_primary(), key=InstanceKey("db9", 3306), server_uuid="uuid-9")
 FENCED = replace(FORMER, read_only=True)
 MINE, THEIRS = "3e11fa47-71ca-11e1-9e33-c80aa9429562", "4e11fa47-71ca-11e1-9e33-c80aa9429562"
@@ -168,6 +169,11 @@ CASES = [
     pytest.param((P, LAGS, R2), {K.REPLICA_LAGS: ["db1"]}, id="lags"),
     pytest.param((P, a_replica(1, lag=10), R2), {}, id="lags-little"),
     pytest.param((P, a_replica(1, lag=3610, delay=3600), R2), {}, id="delayed-on-purpose"),
+    pytest.param((P, DELAYED, BELOW_DELAYED), {K.REPLICA_LAGS: ["db2"]}, id="below-a-delayed-replica"),
+    pytest.param(
+        (P, DELAYED, with_channel(BELOW_DELAYED, sql_delay=timedelta(hours=1))), {}, id="delayed-like-its-source"
+    ),
+    pytest.param((P, a_replica(1, delay=5), BELOW_DELAYED), {}, id="below-a-short-delay"),
     pytest.param((P, a_replica(1, lag=None), R2), {}, id="unknown-lag"),
     pytest.param(
         (P, replace(ERRANT, errant_gtid_set=f"{THEIRS}:1-3"), R2),

@@ -32,6 +32,7 @@ from services.recovery.core.model.servers.record import ClusterRecord, MemberRec
 from services.shared.group.record import EffectKind, SavedFlushing
 from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
+from services.shared.replication.data_age import list_intermediates
 from services.shared.replication.readiness import Peers, Readiness, readiness_of
 from services.shared.topology.channel import ReplicationChannel, Upstream
 from services.shared.topology.convert import channel_from_proto, key_from_proto
@@ -485,6 +486,7 @@ class Cluster:
             ban=ban,
             peers=self._peers,
             primary=primary,
+            intermediates=list_intermediates(replica, self.snapshot.instances, primary.key),
             has_unchecked_restart=record is not None and has_unchecked_restart(record),
         )
 
