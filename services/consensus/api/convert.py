@@ -5,8 +5,6 @@ Requests are validated here: everything that passes fits into the columns of the
 
 from __future__ import annotations
 
-import re
-import uuid
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
@@ -39,7 +37,7 @@ from services.shared.group.convert import closure_from_proto, drain_to_proto, pa
 from services.shared.group.record import MAX_POSITION, Closure, EffectKind
 from services.shared.mapping import duration_from_proto, mapping, milliseconds_to_time, time_to_proto
 from services.shared.runtime.errors import InvalidField
-from services.shared.runtime.rpc.requests import key_from_request
+from services.shared.runtime.rpc.requests import key_from_request, optional_uuid_from_request, uuid_from_request
 from services.shared.runtime.rpc.status import shown
 from services.shared.runtime.security.expiry import Lifetime
 from services.shared.topology.key import InstanceKey
@@ -57,29 +55,12 @@ _ROLES: Final = frozenset(role.value for role in Role)
 _EFFECTS: Final = frozenset(kind.value for kind in EffectKind)
 _PHASES: Final = frozenset(phase.value for phase in Phase)
 _MILLISECOND: Final = timedelta(milliseconds=1)
-_UUID: Final = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-"""A UUID in its canonical form."""
 _MAX_S: Final = 3_660 * 86_400
 _MAX_SECONDS: Final = 32_503_680_000
 """The year 3000 in Unix time."""
 
 
 # Requests.
-
-
-def uuid_from_request(text: str, field: str) -> str:
-    """Return a UUID in its canonical form, or raise `InvalidField`."""
-    if _UUID.fullmatch(text):
-        return text
-    try:
-        return str(uuid.UUID(text))
-    except ValueError:
-        raise InvalidField(field, f"{text[:64]!r} is not a UUID") from None
-
-
-def optional_uuid_from_request(text: str, field: str) -> str:
-    """Return a UUID in its canonical form, or the empty string."""
-    return uuid_from_request(text, field) if text else ""
 
 
 def text_from_request(text: str, field: str, *, required: bool = True, longest: int = MAX_TEXT) -> str:

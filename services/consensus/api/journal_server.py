@@ -26,7 +26,7 @@ from services.shared.runtime.clock import monotonic_s, until_tick_s, wall_clock_
 from services.shared.runtime.errors import ClusterUnknown, InvalidField
 from services.shared.runtime.rpc.paging import Place, foreign_token, format_token, page_of
 from services.shared.runtime.rpc.progress import PROGRESS_S, progress_interval_s
-from services.shared.runtime.rpc.requests import fields_from_request
+from services.shared.runtime.rpc.requests import fields_from_request, optional_uuid_from_request, uuid_from_request
 from services.shared.runtime.security.roles import REFUSALS
 
 MAX_CHUNK_BYTES: Final = 1024 * 1024
@@ -102,11 +102,11 @@ class JournalServicer(journal_pb2_grpc.JournalServiceServicer):
         return pb.AcknowledgeRecoveriesResponse(count=count)
 
     async def GetRecord(self, request: pb.GetRecordRequest, context: Any) -> pb.GetRecordResponse:
-        recovery = self._app.recovery(convert.uuid_from_request(request.recovery_id, "recovery_id"))
+        recovery = self._app.recovery(uuid_from_request(request.recovery_id, "recovery_id"))
         return pb.GetRecordResponse(record=convert.recovery_to_proto(recovery))
 
     async def ListRecords(self, request: pb.ListRecordsRequest, context: Any) -> pb.ListRecordsResponse:
-        cluster_id = convert.optional_uuid_from_request(request.cluster_id, "cluster_id")
+        cluster_id = optional_uuid_from_request(request.cluster_id, "cluster_id")
         recoveries = self._app.recoveries(cluster_id, only_open=request.only_open)
         page, next_page_token = page_of(
             recoveries,

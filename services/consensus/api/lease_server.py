@@ -16,6 +16,7 @@ from services.consensus.api import convert
 from services.consensus.core.state.machine import RECOVERY_LEASE
 from services.consensus.lease_holders import LeaseHolders, Readiness, Validity
 from services.shared.runtime.rpc.progress import PROGRESS_S, progress_interval_s
+from services.shared.runtime.rpc.requests import uuid_from_request
 
 MIN_EXTENSION_NS: Final = 30_000_000
 """A lease's validity is sent again when it has grown by half a heartbeat."""
@@ -46,13 +47,13 @@ class LeaseServicer(lease_pb2_grpc.LeaseServiceServicer):
 
     async def Acquire(self, request: pb.AcquireRequest, context: Any) -> pb.AcquireResponse:
         name = convert.text_from_request(request.name, "name")
-        lease, validity = await self._holders.acquire(name, convert.uuid_from_request(request.session_id, "session_id"))
+        lease, validity = await self._holders.acquire(name, uuid_from_request(request.session_id, "session_id"))
         return pb.AcquireResponse(lease=convert.lease_to_proto(lease), validity=self._validity(validity))
 
     async def Release(self, request: pb.ReleaseRequest, context: Any) -> pb.ReleaseResponse:
         await self._holders.release(
             convert.text_from_request(request.name, "name"),
-            convert.uuid_from_request(request.session_id, "session_id"),
+            uuid_from_request(request.session_id, "session_id"),
             convert.token_from_request(request.fencing_token),
         )
         return pb.ReleaseResponse()
@@ -69,7 +70,7 @@ class LeaseServicer(lease_pb2_grpc.LeaseServiceServicer):
         if first is None:
             return
         name = convert.text_from_request(first.name, "name")
-        session_id = convert.uuid_from_request(first.session_id, "session_id")
+        session_id = uuid_from_request(first.session_id, "session_id")
         token = convert.token_from_request(first.fencing_token) if first.fencing_token else _NO_LEASE
         if token:
             self._holders.require_session(name, session_id, token)

@@ -28,7 +28,7 @@ from msgspec import UNSET, UnsetType
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1 import state_pb2
 
-from services.consensus.api.convert import MAX_TEXT, nanoseconds_to_proto, text_from_request, uuid_from_request
+from services.consensus.api.convert import MAX_TEXT, nanoseconds_to_proto, text_from_request
 from services.consensus.core.state.commands import ItemMask, ItemWrite, Origin, PutItem, RemoveItem
 from services.consensus.core.state.registry import (
     FLEET,
@@ -45,6 +45,7 @@ from services.shared.runtime.rpc.requests import (
     SERVER_FIELDS,
     fields_from_request,
     key_from_request,
+    uuid_from_request,
     words_from_request,
 )
 from services.shared.runtime.security.roles import ROLE_URI, Grant, Role, carried, typed

@@ -22,6 +22,7 @@ from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.registry import Item, Registry
 from services.consensus.core.state.trust import key_refusal, revocations_of
 from services.consensus.member_trust import MemberTrust
+from services.shared.runtime.rpc.requests import uuid_from_request
 from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.system import new_uuid
 
@@ -103,7 +104,7 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
     ) -> pb.RecordCertificateResponse:
         self._app.require_leader()
         _check_key(await read_registry(self._app), request.certificate.key_id, request.certificate.names)
-        origin = Origin(convert.uuid_from_request(request.request_id, "request_id"), current_caller().name)
+        origin = Origin(uuid_from_request(request.request_id, "request_id"), current_caller().name)
         await self._app.ask(Item, record_from_request(request.certificate, origin))
         return pb.RecordCertificateResponse()
 

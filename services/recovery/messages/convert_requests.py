@@ -151,7 +151,7 @@ def _fixes(fixes: Mapping[str, Any], field: str) -> dict[InstanceKey, ServerFix]
 
 def _recovery_id(text: str, field: str) -> str:
     """Accept a UUID, or its first eight digits, which the command line prints."""
-    return text.lower() if re.fullmatch("[0-9a-fA-F]{8}", text) else requests.uuid_from_request(text, field)
+    return text.lower() if re.fullmatch("[0-9a-fA-F]{8}", text) else requests.optional_uuid_from_request(text, field)
 
 
 _PARSERS: Final[Mapping[str, Parser]] = {

@@ -54,11 +54,16 @@ def _keys(endpoints: Sequence[str], field: str) -> list[InstanceKey]:
 
 
 def uuid_from_request(text: str, field: str) -> str:
-    """Return a UUID in its canonical form, or raise `InvalidField`. An empty text stays empty."""
+    """Return a UUID in its canonical form, or raise `InvalidField`."""
     try:
-        return str(uuid.UUID(text)) if text else ""
+        return str(uuid.UUID(text))
     except ValueError:
-        raise InvalidField(field, "is not a UUID") from None
+        raise InvalidField(field, f"{text[:64]!r} is not a UUID") from None
+
+
+def optional_uuid_from_request(text: str, field: str) -> str:
+    """Return a UUID in its canonical form, or the empty string."""
+    return uuid_from_request(text, field) if text else ""
 
 
 def _time(stamp: Timestamp, field: str) -> datetime:
@@ -70,7 +75,7 @@ def _time(stamp: Timestamp, field: str) -> datetime:
 
 _COMMON: Final[Mapping[str, Parser]] = {
     **dict.fromkeys(SERVER_FIELDS, key_from_request),
-    **dict.fromkeys(("request_id", "recovery_id", "cluster_id"), uuid_from_request),
+    **dict.fromkeys(("request_id", "recovery_id", "cluster_id"), optional_uuid_from_request),
     **dict.fromkeys(("owner", "reason"), words_from_request),
     **dict.fromkeys(("at_time", "begin_time", "end_time", "since_time", "until_time"), _time),
     "instances": _keys,

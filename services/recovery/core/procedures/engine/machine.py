@@ -332,7 +332,7 @@ class RecoveryMachine:
                 return [] if read_time else [server]
             # Its applier may have failed since it was read.
             may_discard = step.discards_relay_log(StopReplica().apply(server))
-            return [server] if may_discard and (read_time is None or run.now - read_time > _MAX_READING_AGE) else []
+            return [server] if may_discard and self._is_due(step.instance) else []
         due_servers = []
         members = {member.key: member for member in run.situation().servers}
         # A server that is being added has a cluster of its own, and its copy already receives from the primary.
@@ -341,7 +341,7 @@ class RecoveryMachine:
         for member in members.values():
             read_time, discovered = run.read_times.get(member.key), instance_of(run.snapshot, member.key)
             if not member.reading.has_failed:
-                is_due = everything or read_time is None or run.now - read_time > _MAX_READING_AGE
+                is_due = everything or self._is_due(member.key)
             elif read_time is None:  # Only discovery has failed to read it.
                 is_old = run.now - (discovered.reading.last_checked_time or run.now) > _MAX_READING_AGE
                 is_due = is_old and discovered.reading.error_number == errno.ECONNREFUSED
@@ -351,6 +351,11 @@ class RecoveryMachine:
             if is_due:
                 due_servers.append(member)
         return due_servers
+
+    def _is_due(self, server: InstanceKey) -> bool:
+        """Return whether this recovery has no reading of a server that is recent enough for a guard."""
+        read_time = self.run.read_times.get(server)
+        return read_time is None or self.run.now - read_time > _MAX_READING_AGE
 
     def find_sources_to_read(self, step: Step) -> list[Instance]:
         """Return the sources that must be read too, because only they have what a step deletes from a relay log.
@@ -366,7 +371,7 @@ class RecoveryMachine:
             source
             for source in run.servers(_find_discarded_relay_logs(step, server))
             if source.responds
-            and ((read_time := run.read_times.get(source.key)) is None or run.now - read_time > _MAX_READING_AGE)
+            and self._is_due(source.key)
             and why_only_copy(
                 server, source.key, (other for other in run.situation().servers if other.key != source.key)
             )
