@@ -33,6 +33,8 @@ PAGE: Final = "how-to/install.md"
 _ROUTER: Final = "app1"
 _KEPT_SANDBOX: Final = "/etc/systemd/system/primacy-agent.service.d"
 """It belongs to `agent.toml`, which a removal keeps too."""
+_KEPT_CERTIFICATE: Final = "/etc/mysql/mariadb.conf.d/zz-primacy-tls.pem"
+"""Channels and clients may require TLS by now, so the server keeps using it."""
 _MAX_HOSTS, _MAX_COMMANDS = 4, 10
 _TOKEN: Final = re.compile(r"primacy_(?:join|router|agent)_[\w-]+")
 
@@ -185,7 +187,9 @@ class Installation:
         for machine in self.nodes:
             assert not await machine.run("systemctl list-units --no-legend --state active 'primacy*'")
             left = await machine.run("find /opt /usr/bin /usr/lib /etc/systemd /etc/mysql -name '*primacy*' || true")
-            assert set(left.split()) <= {_KEPT_SANDBOX}, f"{machine} still has {left}"
+            assert set(left.split()) <= {_KEPT_SANDBOX, _KEPT_CERTIFICATE}, f"{machine} still has {left}"
+            if _KEPT_CERTIFICATE in left:
+                assert _KEPT_CERTIFICATE in await machine.run("mariadbd --print-defaults")
             await machine.run("test -s /var/lib/primacy/consensus.db -a -s /etc/primacy/primacy.toml")
         for replica in (server for server in self.servers if server is not primary):
             await replica.machine.run(f"systemctl stop {replica.unit}")
