@@ -6,6 +6,9 @@ services:
     image: ${MYSQL_IMAGE:-mysql:9.7}
     entrypoint: ["bash", "/etc/primacy/start.sh"]
     restart: unless-stopped  # A server shuts down after a rebuild. `docker compose kill` does not restart it.
+    # Docker asks the host's name server for a container that is down. If that hangs, primacy would give a replica the
+    # address of its source, which lasts only until `docker compose down`.
+    dns_opt: ["timeout:1", "attempts:1"]
     environment:
       MYSQL_ROOT_PASSWORD: staging-only
       MYSQL_ROOT_HOST: "%"
