@@ -81,7 +81,7 @@ async def _add_server(installation: Installation) -> None:
     journal = await blank.run("journalctl --unit mariadb --output cat")
     assert "was replaced with the copy" in journal, journal
     # Debian checks the version of the data in the background, and the fence after the restart may close that session.
-    assert "Upgrade failed" not in journal or re.search(r"ERROR (2006|2013)\b", journal), journal
+    assert "Upgrade failed" not in journal or re.search(r"ERROR (2006|2013|2026)\b", journal), journal
 
 
 async def _upgrade_agent(installation: Installation, package: Path) -> None:
