@@ -32,7 +32,8 @@ _REMEDIES: Final = {
     (1130, 1698): "create primacy's account on {server} for the address of the node, with a password",
     (1820, 1862): "renew the expired password of primacy's account on {server}, with PASSWORD EXPIRE NEVER",
     (3118, 3955, 4151): "unlock primacy's account on {server} with ALTER USER … ACCOUNT UNLOCK",
-    (2059,): "give primacy's account on {server} the default authentication plugin",
+    # MySQL asks an unknown account for a random plugin.
+    (2059,): "create primacy's account on {server}, or give it the default authentication plugin",
     (1040,): "raise max_connections on {server}, or end idle sessions",
     (1203, 1226): "raise the connection limit of primacy's account on {server}",
     (1142, 1143, 1227, 1370): "give primacy's account on {server} the privileges in docs/reference/accounts.md",

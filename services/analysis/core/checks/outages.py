@@ -45,7 +45,7 @@ from services.shared.replication.readiness import FailedCheck, Grade, Peers, any
 from services.shared.topology.channel import TLS_REQUIRED, ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import InstanceKey, is_address
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import CommitWait, GroupMemberState, GroupState, WaitCause
@@ -454,8 +454,17 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
         else:
             error = f" (error {channel.io_errno}: {channel.io_error})" if channel.io_errno else ""
             description = f"it cannot connect to {channel.source}{error}"
-            advice = by_hand(f"check the network to {channel.source}")
+            advice = _of_lost_address(channel, source) | by_hand(f"check the network to {channel.source}")
         yield Seen(replica.key, description, advice, channel=channel.name)
+
+
+def _of_lost_address(channel: ReplicationChannel, source: Instance | None) -> Advice:
+    """Return the remedy for a channel with another address than its source has now. That may be a second network."""
+    host = channel.endpoint.host
+    if source is None or source.address in (None, channel.endpoint) or not is_address(host):
+        return NO_ADVICE
+    remedy = by_hand(f"set the host of its channel to {source.key.host} by SQL")
+    return remedy.when(f"{source.key} no longer has the address {host}")
 
 
 def not_applying(view: ClusterView) -> Iterator[Seen]:

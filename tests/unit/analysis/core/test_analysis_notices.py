@@ -358,6 +358,17 @@ def test_a_replica_that_reads_from_another_name_of_its_source_is_its_replica() -
     assert K.PARTIAL_PARTITION in found(named, reader)
 
 
+@pytest.mark.parametrize(("host", "is_advised"), [("10.0.0.1", True), ("10.0.0.2", False), ("other-name", False)])
+def test_replica_at_a_former_address_of_its_source_is_told_to_use_the_name(host: str, is_advised: bool) -> None:
+    primary = replace(P, addresses=("10.0.0.2",))
+    replica = with_channel(a_replica(1, State.FAILING), configured_source=InstanceKey(host, 3306))
+
+    (notice,) = notices(primary, replica, R2)
+
+    assert (f"address {host}: set the host of its channel to {PRIMARY.host}" in notice.advice.text) == is_advised
+    assert "check the network" in notice.advice.text
+
+
 def test_the_error_of_a_worker_is_told_and_not_that_its_coordinator_stopped() -> None:
     coordinator = "Coordinator stopped because there were error(s) in the worker(s)."
     worker = ApplierWorker(1, 1062, "Duplicate entry '7' for key 't.PRIMARY'")
