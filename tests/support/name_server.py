@@ -19,6 +19,8 @@ from lab.sites.programs import program, run
 
 ADDRESS: Final = "10.9.0.1"
 """What every name resolves to at first. Discovery rejects a loopback address."""
+_SECOND_ADDRESS: Final = "10.9.0.2"
+_OWN_ADDRESS: Final = "127.0.0.1"
 _HEADER_BYTES: Final = 12
 _TYPE_A: Final = b"\0\1"
 _RECORD_HEADER: Final = struct.pack("!3HIH", 0xC000 | _HEADER_BYTES, 1, 1, 0, 4)
@@ -39,6 +41,11 @@ class NameServer(asyncio.DatagramProtocol):
     def __init__(self) -> None:
         self.faults: dict[str, Response] = {}
         self.address = ADDRESS
+
+    def move_servers(self) -> None:
+        """Let every name resolve to another address, and take the first one away."""
+        self.address = _SECOND_ADDRESS
+        run(*program("ip"), "-batch", "-", script=f"address add {self.address} dev lo\naddress del {ADDRESS} dev lo\n")
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
@@ -69,7 +76,7 @@ def _configure(directory: Path, options: str) -> None:
     for kind in ("mnt", "net"):
         assert not Path(f"/proc/self/ns/{kind}").samefile(f"/proc/{os.getppid()}/ns/{kind}"), "run it under unshare"
     run(*program("ip"), "-batch", "-", script=f"link set lo up\naddress add {ADDRESS} dev lo\n")
-    (file := directory / "resolv.conf").write_text(f"nameserver {ADDRESS}\noptions {options}\n")
+    (file := directory / "resolv.conf").write_text(f"nameserver {_OWN_ADDRESS}\noptions {options}\n")
     subprocess.run(("mount", "--bind", file, "/etc/resolv.conf"), check=True)
 
 
@@ -77,6 +84,6 @@ def _configure(directory: Path, options: str) -> None:
 async def name_server(directory: Path, options: str) -> AsyncIterator[NameServer]:
     """Make it the resolver of this process and its children, with options of resolv.conf(5)."""
     _configure(directory, options)
-    transport, server = await asyncio.get_running_loop().create_datagram_endpoint(NameServer, (ADDRESS, 53))
+    transport, server = await asyncio.get_running_loop().create_datagram_endpoint(NameServer, (_OWN_ADDRESS, 53))
     with closing(transport):
         yield server

@@ -10,7 +10,7 @@ from typing import Final
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import ChangeSource, SetNetTimeout, StartReplica
 from services.recovery.core.model.servers.positions import has_applied_relay_log
-from services.recovery.core.model.servers.replicate_from import choose_source_endpoint
+from services.recovery.core.model.servers.replicate_from import choose_source_endpoint, has_lost_address
 from services.recovery.execute.work import AnyWork
 from services.shared.advice.login import refused_login_remedy
 from services.shared.mysql.errors import MysqlError
@@ -114,13 +114,15 @@ def temporary_net_timeout(work: AnyWork, choose: Callable[[timedelta], timedelta
 
 
 def change_to_address(work: AnyWork, state: Instance, source: InstanceKey) -> StartReplica | None:
-    """Give the address of its source to a channel that cannot resolve the name; return the start that must follow.
+    """Give the address of its source to a channel whose name or address fails; return the start that must follow.
 
     Returns:
         None if nothing was changed: the channel has another problem, its relay log is needed, or no address would help.
     """
-    channel = state.channel_from(source)
-    if channel is None or not channel.cannot_resolve_source or not has_applied_relay_log(state, source):
+    channel, server = state.channel_from(source), work.session.servers().at(source)
+    if channel is None or not has_applied_relay_log(state, source):
+        return None
+    if not (channel.cannot_resolve_source or (server is not None and has_lost_address(channel, server))):
         return None
     state = work.session.read_settings(state)
     channel, address = state.channel_from(source), choose_source_endpoint(state, source, work.session.servers())

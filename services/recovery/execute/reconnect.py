@@ -63,22 +63,23 @@ def _restart(work: AnyWork) -> StepResult:
         return work.failed(risk)
     has_address = Threads.SQL in find_started_threads((start,)) and change_to_address(work, state, step.source)
     work.send_all((start,))
-    if has_address and (by_name := state.channel_from(step.source)):
-        return _await_connection_by_address(work, by_name)
+    if has_address and (before := state.channel_from(step.source)):
+        return _await_connection_by_address(work, before)
     return work.done("its IO thread was restarted")
 
 
-def _await_connection_by_address(work: AnyWork, by_name: ReplicationChannel) -> StepResult:
-    """Wait for a channel that has got the address of its source, and restore its name if that does not help.
+def _await_connection_by_address(work: AnyWork, before: ReplicationChannel) -> StepResult:
+    """Wait for a channel that has got the address of its source, and restore its host if that does not help.
 
     The replica may reach its source over another network than the nodes do. It must then work again when DNS is back.
     """
-    source = by_name.source
+    source = before.source
     channel = await_replicating(work, source, work.limits.connect_wait)
     if channel is None:
         return work.failed(thread_errors(None))
     if channel.is_receiving or do_commits_wait_for_login(work, source, channel):
-        return work.done(f"it now connects to {channel.endpoint}, because it cannot resolve {by_name.endpoint.host}")
+        failure = "resolve" if before.cannot_resolve_source else "reach"
+        return work.done(f"it now connects to {channel.endpoint}, because it cannot {failure} {before.endpoint.host}")
     stop, start = sequences.stop_and_start(work.instance, channel)
     work.send_all((StopReplica(Threads.IO, stop.channel),), (start,))
     state = work.session.read_settings(work.read())
@@ -86,7 +87,7 @@ def _await_connection_by_address(work: AnyWork, by_name: ReplicationChannel) -> 
     if stopped is not None and has_applied_relay_log(state, source):  # It may have connected before the stop.
         work.send_all((stop,), (start,))
         position = None if stopped.gtid_positioning else stopped.executed_position
-        restore = ChangeSource.of(stopped, source, position).with_endpoint(by_name.endpoint)
+        restore = ChangeSource.of(stopped, source, position).with_endpoint(before.endpoint)
         with work.attempt(restore, start):  # `work.send` would choose the endpoint itself.
             work.session.send(restore, work.guard, work.limits.statement)
     work.send_all((start,))

@@ -17,7 +17,7 @@ from msgspec import field
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ReplicationFilters
 from services.shared.topology.drift import Drift
 from services.shared.topology.gtid import UNKNOWN_GTIDS, GtidSet
-from services.shared.topology.key import InstanceKey, endpoint_in, is_endpoint
+from services.shared.topology.key import InstanceKey, endpoint_in, is_address, is_endpoint
 from services.shared.topology.reading import Reading, Suspicion
 from services.shared.topology.role import Role
 from services.shared.topology.server import (
@@ -246,6 +246,10 @@ class Instance(Value, frozen=True):
         if self.resolves_elsewhere or not self.reading.last_check_valid:
             return None
         return InstanceKey(min(self.addresses, key=lambda address: (":" in address, address)), self.key.port)
+
+    def is_foreign_address(self, host: str) -> bool:
+        """Return whether a host is an IP address that the name of this server is known not to have now."""
+        return self.address is not None and is_address(host) and host not in self.addresses
 
     @property
     def version_numbers(self) -> tuple[int, ...]:

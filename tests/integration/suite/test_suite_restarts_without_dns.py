@@ -176,6 +176,20 @@ async def strict_replica_restarts(cluster: Cluster, response: Response) -> None:
     await await_strict_commit(cluster)
 
 
+async def replica_follows_a_changed_address(cluster: Cluster, response: Response) -> None:
+    p, r = cluster.fleet
+    await strict_replica_restarts(cluster, response)
+    await cluster.run("server rule set {r} must-not")
+    cluster.dns.faults = {}
+    cluster.dns.move_servers()
+    await p.restart()
+
+    async def has_followed() -> bool:
+        return await read_connection(r) == [cluster.dns.address, "Yes"]
+
+    await cluster.until(has_followed)
+
+
 async def replica_keeps_its_name_if_the_address_fails_too(cluster: Cluster, response: Response) -> None:
     p, r = cluster.fleet
     await cluster.run("policy set fleet --durability strict --reason test")
@@ -231,6 +245,8 @@ async def switchover_moves_a_replica_only_after_the_promotion(cluster: Cluster, 
             (new_policy_meets_a_name_that_only_the_replica_uses, "p -> r", Flavor.MARIADB, Response.NONE),
             (strict_replica_restarts, "p -> r", Flavor.MYSQL, Response.NONE),
             (strict_replica_restarts, "p -> r", Flavor.MARIADB, Response.SERVFAIL),
+            (replica_follows_a_changed_address, "p -> r", Flavor.MARIADB, Response.SERVFAIL),
+            (replica_follows_a_changed_address, "p -> r", Flavor.MYSQL, Response.SERVFAIL),
             (replica_keeps_its_name_if_the_address_fails_too, "p -> r", Flavor.MARIADB, Response.SERVFAIL),
             (replica_keeps_its_name_if_the_address_fails_too, "p -> r", Flavor.MYSQL, Response.SERVFAIL),
             (failed_switchover_leaves_no_replica_stopped, "p -> r sibling", Flavor.MARIADB, Response.NONE),

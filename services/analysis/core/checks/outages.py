@@ -45,7 +45,7 @@ from services.shared.replication.readiness import FailedCheck, Grade, Peers, any
 from services.shared.topology.channel import TLS_REQUIRED, ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey, is_address
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import CommitWait, GroupMemberState, GroupState, WaitCause
@@ -461,7 +461,7 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
 def _of_lost_address(channel: ReplicationChannel, source: Instance | None) -> Advice:
     """Return the remedy for a channel with another address than its source has now. That may be a second network."""
     host = channel.endpoint.host
-    if source is None or source.address in (None, channel.endpoint) or not is_address(host):
+    if source is None or not source.is_foreign_address(host):
         return NO_ADVICE
     remedy = by_hand(f"set the host of its channel to {source.key.host} by SQL")
     return remedy.when(f"{source.key} no longer has the address {host}")

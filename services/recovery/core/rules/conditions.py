@@ -504,8 +504,8 @@ def has_transient_stop(member: Member, _: DecisionInput) -> bool:
 def needs_reconnection(member: Member, inputs: DecisionInput) -> bool:
     """The member's source responds, but the IO thread may not connect for long.
 
-    Either the source has restarted and the next attempt is far off, or commits wait for the member and it cannot
-    resolve the name of the source.
+    Either the source has restarted, and the next attempt is far off or goes to its former address. Or commits wait for
+    the member, and it cannot resolve the name of the source.
     """
     source = inputs.cluster.member_at(member.sources[0]) if member.sources else None
     if source is None or source.reading is None or member.reading is None:

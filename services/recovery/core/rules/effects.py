@@ -10,6 +10,7 @@ from services.recovery.core.model.cluster.classify import State
 from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.stops import classify_stop
 from services.recovery.core.model.servers.record import MemberRecord, StopCause
+from services.recovery.core.model.servers.replicate_from import has_lost_address
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.safety.degradation import why_degrade
 from services.recovery.core.rules.advice import divergence, outage, split_brain
@@ -210,8 +211,10 @@ def reconnect_replica(row: Row, member: Member, inputs: DecisionInput) -> Iterat
     """Yield the action that restarts the member's IO thread, so that it connects now."""
     assert member.reading is not None
     reason = "its source is back, and it would wait for its next connection attempt"
-    if member.reading.channels[0].cannot_resolve_source:
+    if (channel := member.reading.channels[0]).cannot_resolve_source:
         reason = "it cannot resolve the name of its source"
+    elif (source := inputs.cluster.snapshot.at(member.sources[0])) and has_lost_address(channel, source):
+        reason = "its source is back at another address"
     yield inputs.build_action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, member.sources[0])
 
 

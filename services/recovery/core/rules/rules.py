@@ -222,7 +222,7 @@ REPAIRS: Final = Table[Call](
     Rule(Row.SOURCE_IS_BACK,
          "The source of a replica has restarted, but the replica's next connection attempt may be far off. primacy"
          " restarts the IO thread. It also does so, with the address of the source, if commits wait for a replica that"
-         " cannot resolve the name.",
+         " cannot resolve the name, or if the source has restarted with another address.",
          REPLICA, SAME, [conditions.needs_reconnection, conditions.may_be_started, conditions.can_resume],
          effects.reconnect_replica),
     Rule(Row.REWIND,

@@ -12,7 +12,8 @@ from typing import Final
 from services.recovery.core.model.cluster.classify import find_new_setback
 from services.recovery.core.model.operations import NO_THREADS, Threads
 from services.recovery.core.model.servers.record import MemberRecord, StopCause
-from services.shared.topology.channel import NETWORK_ERRORS, NO_CONFLICT_ERRORS, ReplicationChannel
+from services.recovery.core.model.servers.replicate_from import has_missed_start
+from services.shared.topology.channel import NO_CONFLICT_ERRORS, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import Role
@@ -156,11 +157,6 @@ def is_slow_to_reconnect(replica: Instance, source: Instance) -> bool:
     (channel,) = replica.channels
     if not channel.is_connecting or not channel.is_applying:
         return False
-    # Each mysqld start opens a new binary log. A replica that has read from this file has reconnected since the start.
-    read_position, source_position = channel.read_position, source.binlog_position
-    has_missed_start = (
-        read_position is not None and source_position is not None and read_position.file != source_position.file
-    )
     retry_interval = channel.settings.connect_retry if channel.settings is not None else None
     is_long = retry_interval is not None and retry_interval - source.uptime > SLOWEST_RETRY
-    return channel.io_errno in NETWORK_ERRORS and has_missed_start and is_long
+    return has_missed_start(channel, source) and is_long

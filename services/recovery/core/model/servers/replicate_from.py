@@ -18,14 +18,15 @@ from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.shared.advice.replication import NEW_SERVER_ID
 from services.shared.mysql.extra_transactions import would_skip, written_past
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
-from services.shared.topology.channel import ChannelSettings, ReplicationChannel
+from services.shared.topology.channel import NETWORK_ERRORS, ChannelSettings, ReplicationChannel
 from services.shared.topology.gtid import GtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
-from services.shared.topology.sources import ancestry_of
+from services.shared.topology.sources import SLOWEST_RETRY, ancestry_of
 
+_TIME_TO_RECONNECT: Final = SLOWEST_RETRY + timedelta(seconds=2)
 FORMAT_ORDER: Final = {"STATEMENT": 0, "MIXED": 1, "ROW": 2}
 """The order of binary log formats. A replica with a binary log cannot replicate from a source with a later format."""
 
@@ -181,19 +182,40 @@ def choose_source_endpoint(
     return source if uses_names and not lookup_hangs(source) else server.address
 
 
-def needs_address(replica: Instance, source: Instance, snapshot: TopologySnapshot) -> bool:
-    """Return whether commits wait for a replica that cannot resolve the name of its source, and could use the address.
+def has_missed_start(channel: ReplicationChannel, source: Instance) -> bool:
+    """Return whether the network has kept a channel from its source since that has started.
 
-    Otherwise a replica keeps its name and waits for DNS, because an address may change later.
+    Each mysqld start opens a new binary log. A replica that has read from this file has reconnected since the start.
     """
-    if len(replica.channels) != 1 or not source.semi_sync.blocks_commits:
+    read, written = channel.read_position, source.binlog_position
+    return channel.io_errno in NETWORK_ERRORS and read is not None and written is not None and read.file != written.file
+
+
+def has_lost_address(channel: ReplicationChannel, source: Instance) -> bool:
+    """Return whether a source has restarted with another address than its replica tries, as a container does.
+
+    The address may also be on a second network that works. Then the replica has reconnected within seconds.
+    """
+    has_had_time = source.uptime is not None and source.uptime > _TIME_TO_RECONNECT
+    return source.is_foreign_address(channel.endpoint.host) and has_had_time and has_missed_start(channel, source)
+
+
+def needs_address(replica: Instance, source: Instance, snapshot: TopologySnapshot) -> bool:
+    """Return whether a replica that cannot connect needs the present address of its source.
+
+    It does if it tries a lost address, or if commits wait for it and it cannot resolve the name. Otherwise a replica
+    keeps its name and waits for DNS, because an address may change later.
+    """
+    if len(replica.channels) != 1:
         return False
     (channel,) = replica.channels
-    if not channel.is_connecting or not channel.cannot_resolve_source or channel.runs_until:
+    if not channel.is_connecting or channel.runs_until:
+        return False
+    do_commits_wait = source.semi_sync.blocks_commits and replica.semi_sync.replica_enabled
+    if not ((do_commits_wait and channel.cannot_resolve_source) or has_lost_address(channel, source)):
         return False
     has_applied_all = channel.is_applying and has_applied_relay_log(replica, source.key)
-    has_address = is_address(choose_source_endpoint(replica, source.key, snapshot).host)
-    return bool(replica.semi_sync.replica_enabled and has_applied_all and has_address)
+    return bool(has_applied_all and is_address(choose_source_endpoint(replica, source.key, snapshot).host))
 
 
 def may_be_in_lookup(replica: Instance, source: InstanceKey) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -13,7 +14,7 @@ from services.recovery.core.model.servers.replicate_from import (
     needs_address,
     would_be_refused,
 )
-from services.shared.topology.channel import ChannelSettings, ThreadState, TlsProfile
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState, TlsProfile
 from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor, SemiSync
@@ -133,4 +134,26 @@ def test_replica_gives_up_a_name_only_if_that_lets_commits_continue(
 ) -> None:
     unresolved: dict[str, Any] = {"source": NAME, "io_errno": 2005, "semi_sync": SemiSync(replica_enabled=True)}
     server, source = replica("r", **unresolved | facts), replace(NEW, semi_sync=source_side)
+    assert needs_address(server, source, snapshot(source, server)) is expected
+
+
+@pytest.mark.parametrize(
+    ("facts", "source_facts", "expected"),
+    [
+        pytest.param({}, {}, True, id="former address"),
+        pytest.param({"configured_source": ADDRESS}, {}, False, id="present address"),
+        pytest.param({"configured_source": key("alias")}, {}, False, id="another name"),
+        pytest.param({"io_errno": 1045}, {}, False, id="the source has answered there"),
+        pytest.param({"executed": 99}, {}, False, id="its relay log is needed"),
+        pytest.param({}, {"uptime": timedelta(seconds=5)}, False, id="its next attempt may succeed"),
+        pytest.param({}, {"binlog_position": None}, False, id="no restart is known"),
+    ],
+)
+def test_replica_follows_a_source_that_has_restarted_with_another_address(
+    facts: dict[str, Any], source_facts: dict[str, Any], expected: bool
+) -> None:
+    read, position = BinlogPosition("binlog.000001", 400), BinlogPosition("binlog.000002", 4)
+    usual = {"source": NAME, "configured_source": OLD_ADDRESS, "io_errno": 2003, "read_position": read}
+    server = replica("r", **usual | facts)
+    source = replace(NEW, **{"uptime": timedelta(seconds=13), "binlog_position": position} | source_facts)
     assert needs_address(server, source, snapshot(source, server)) is expected
