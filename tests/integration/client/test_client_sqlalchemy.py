@@ -6,12 +6,12 @@ import contextlib
 
 import pytest
 from primacy.client import PrimaryFollower
-from primacy.client.sqlalchemy import PrimaryChanged
-from sqlalchemy import text
+from primacy.client.sqlalchemy import PrimaryChanged, follow_primary
+from sqlalchemy import create_engine, text
 from sqlalchemy.exc import OperationalError
 
 from lab import Flavor, Lab
-from lab.engine_writer import following_engine
+from lab.engine_writer import application_url, following_engine
 from lab.eventually import eventually
 from tests.integration.client.scripted_primary import ScriptedPrimaryService
 
@@ -72,3 +72,28 @@ async def test_login_after_the_deadline_of_a_drain_needs_a_writable_primary(
         await fleet.primary.execute("SET GLOBAL read_only = ON")
         with pytest.raises(OperationalError, match="read-only for a switchover"):
             engine.connect()
+
+
+@pytest.mark.mysql
+@pytest.mark.parametrize("is_in_use", [False, True], ids=["idle", "in-use"])
+async def test_lost_tls_connection_does_not_break_the_next_one(
+    lab: Lab, nodes: tuple[ScriptedPrimaryService, ...], is_in_use: bool
+) -> None:
+    fleet = await lab.deploy("p", flavor=Flavor.MYSQL)
+    nodes[0].publish(fleet.primary.endpoint, epoch=1, revision=1)
+    with PrimaryFollower("shop", [nodes[0].endpoint]) as follower, contextlib.ExitStack() as stack:
+        follower.primary(60)
+        engine = create_engine(application_url(fleet), connect_args={"read_timeout": 30})  # With Python's own sockets.
+        follow_primary(engine, follower)
+        stack.callback(engine.dispose)
+        with engine.connect() as connection:
+            assert connection.execute(text("SHOW STATUS LIKE 'Ssl_cipher'")).one()[1]
+            connection.rollback()
+            fleet.primary.kill()
+            await fleet.primary.start()
+            if is_in_use:
+                with pytest.raises(OperationalError):
+                    connection.scalar(PORT)
+
+        with engine.connect() as connection:
+            assert connection.scalar(text("SELECT SLEEP(0.1)")) == 0  # Only a read that must wait was affected.

@@ -217,7 +217,7 @@ class Connector:
             attempt.abandon()
             raise
         try:
-            return attempt.future.result(), route
+            return attempt.take(), route
         except Exception as error:
             if may_pass(error) and not follower.is_confirmed:
                 self._ask_servers(login, deadline_s)

@@ -18,6 +18,7 @@ FIRST_PAUSE_S: Final = 0.05
 MAX_PAUSE_S: Final = 0.5
 RESPONSE_S: Final = 2.0
 """After this time, a server that has not completed a login counts as silent. The login continues."""
+_UNUSED_CONTEXT: Final = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 _TRANSIENT_ERRORS: Final = frozenset(
     {
         1047,  # Galera is not ready.
@@ -67,8 +68,19 @@ def log_in(
     return connection
 
 
+def _clear_tls_errors() -> None:
+    """Empty OpenSSL's error queue of this thread, in which Python leaves the error of a failed write (gh-148594).
+
+    Until then, each read of the thread that has to wait fails with that error, on any connection: a COMMIT that has
+    succeeded looks lost. A handshake would empty the queue, but logins run in other threads.
+    """
+    with contextlib.suppress(ssl.SSLError):  # Python has no call for it, but does it when it refuses a list of ciphers.
+        _UNUSED_CONTEXT.set_ciphers("none")
+
+
 def passes(check: Callable[[Any], object], connection: Any) -> bool:
     """Return whether a check of a connection returns a true value, and raises nothing."""
+    _clear_tls_errors()
     with contextlib.suppress(Exception):  # Each driver has its own.
         return bool(check(connection))
     return False
@@ -97,6 +109,11 @@ class Attempt[T]:
     def is_pending(self) -> bool:
         """Whether it still runs, and is not yet late."""
         return self.ended_s is None and time.monotonic() < self.began_s + RESPONSE_S
+
+    def take(self) -> T:
+        """Return the connection that the work has opened, for use in this thread, or raise its error."""
+        _clear_tls_errors()
+        return self.future.result()
 
     def abandon(self) -> None:
         """Close the connection that the work returns, now or later."""

@@ -136,7 +136,7 @@ class ReplicaConnector:
                 if not self._changed.wait_for(attempt.future.done, limit_s):
                     attempt.abandon()
                     raise NoReplica(f"the replica {endpoint} does not respond")
-            connection = attempt.future.result()
+            connection = attempt.take()
         except Exception as error:
             log.warning("cannot connect to the replica %s: %s", endpoint, error)
             self._avoided_until[endpoint] = time.monotonic() + _AVOIDED_S
