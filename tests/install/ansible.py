@@ -25,7 +25,7 @@ from tests.install.page import REPOSITORY
 
 _LAYOUT: Final = Layout("ansible", Flavor.MARIADB, ("db1", "db2", "third"), downloads=("python3-apt",))
 _ROLE: Final = REPOSITORY / "deploy/ansible"
-_ANSIBLE: Final = (REPOSITORY / ".tools/bin/uv", "tool", "run", "--quiet", "--from", "ansible-core==2.19.15")
+_ANSIBLE: Final = (REPOSITORY / ".tools/bin/uv", "tool", "run", "--quiet", "--from", "ansible-core==2.22.1")
 _SSH: Final = """\
 #!/bin/bash
 # The last two arguments are the host, here the ID of its init process, and the command.
