@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 
+from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.operations import SetSemiSync
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.record import ClusterRecord
@@ -15,6 +16,7 @@ from services.recovery.core.model.steps.repoint import BacklogResult
 from services.recovery.core.procedures.outage import estimate_failure_time, record_outage
 from services.recovery.core.procedures.run import Run
 from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.server import CommitWait, SemiSync, WaitCause
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, SEEN, P, cluster_of, primary, replica
 
@@ -103,3 +105,19 @@ def test_outage_begins_with_a_wait_that_preceded_the_crash(cause, acknowledged_s
     )
 
     assert estimate_failure_time(crashed, None, cluster_of(crashed, survivor).snapshot) == SEEN + start_s * SECOND
+
+
+@pytest.mark.xfail(strict=True, reason="the stated outage then begins with the detection, up to 2 s late")
+def test_outage_begins_with_a_short_wait_although_the_finding_precedes_the_failed_probe() -> None:
+    semi_sync = SemiSync(source_enabled=True, source_status=True, wait_start_time=SEEN - SECOND)
+    last_reading = replace(READ, last_seen_time=SEEN)
+    crashed = primary(reading=last_reading, binlog_position=BinlogPosition("log.000001", 900), semi_sync=semi_sync)
+    survivor = replica(
+        "a",
+        semi_sync=SemiSync(replica_enabled=True),
+        read_position=BinlogPosition("log.000001", 800),
+        reading=replace(READ, last_seen_time=NOW),
+    )
+    finding = Finding(CLUSTER, "", P, FindingKind.DEAD_PRIMARY, actionable=True)
+
+    assert estimate_failure_time(crashed, finding, cluster_of(crashed, survivor).snapshot) == SEEN - SECOND / 2
