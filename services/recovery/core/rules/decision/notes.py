@@ -310,7 +310,9 @@ def _with_pending_stop(member: MemberRecord, run: Run) -> MemberRecord:
     if change is not None and has_left_only_a_stop(steps, at_start.key):
         if change.kind in (*_STOPS, ChangeKind.DETACH):
             return replace(member, stop_cause=StopCause.OPERATOR)
-        return replace(member, stop_cause=StopCause.STOPPING) if at_start.replicates else member
+        # The last probe counts even if it is outdated, as it is just after another recovery of the replica.
+        was_running = at_start.instance is not None and at_start.instance.replicating
+        return replace(member, stop_cause=StopCause.STOPPING) if was_running else member
     starts = (step for step in steps if step.instance == at_start.key and step.state is StepState.DONE)
     has_started = any(Threads.SQL in find_started_threads(step.operations) for step in starts)
     return replace(member, stop_cause=None) if has_started else member
