@@ -87,6 +87,14 @@ _END_SESSIONS: Final = (
     " DO KILL found.id; END FOR"
 )
 """Sessions of applications. A session may have ended already (1094), or killing it may need more privileges (1095)."""
+_END_OWN_WRITES: Final = (
+    "FOR found IN (SELECT id FROM information_schema.processlist WHERE user = SUBSTRING_INDEX(USER(), '@', 1)"
+    " AND (state LIKE 'Waiting for semi-sync ACK%' OR info LIKE 'REPLACE %')) DO KILL found.id; END FOR"
+)
+"""Write probes, if discovery shares the account: one waits for a replica, and those of other nodes for its row.
+
+They are killed last. A commit may wait on behalf of its whole group, whose clients would see success when it ends.
+"""
 _BEGIN: Final = "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1094, 1095 BEGIN END;"
 
 _INIT_APPLIER: Final = "'SET GLOBAL tx_read_only = OFF, SESSION tx_read_only = OFF'"
@@ -147,4 +155,4 @@ def lock_out(read_only: str, *, replicates: bool = False) -> str:
         f"SET GLOBAL tx_read_only = ON; SET GLOBAL init_slave = IF({_HAS_NO_OWN_INIT}, {init}, @@GLOBAL.init_slave);"
     )
     new_sessions = f"BEGIN DECLARE EXIT HANDLER FOR 1227 BEGIN END; {binding} END"
-    return f"{_BEGIN} {new_sessions}; {_END_SESSIONS}; {read_only}; END"
+    return f"{_BEGIN} {new_sessions}; {_END_SESSIONS}; {_END_OWN_WRITES}; {read_only}; END"

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import uuid
 from dataclasses import replace
+from functools import partial
 
 import pymysql
 import pytest
@@ -24,6 +26,10 @@ from tests.support.recovery.writers import ends_with, overriding_writer, tries_a
 async def commits_wait(instance: LabInstance) -> bool:
     waiting = "SELECT ID FROM information_schema.processlist WHERE STATE = 'Waiting for semi-sync ACK from slave'"
     return bool(await instance.query(waiting))
+
+
+async def runs(instance: LabInstance, statement: str) -> bool:
+    return bool(await instance.query("SELECT ID FROM information_schema.processlist WHERE INFO = %s", (statement,)))
 
 
 def former(instance: LabInstance, present: LabInstance, kind: RecoveryKind = RecoveryKind.FENCE) -> Recovery:
@@ -97,6 +103,41 @@ async def test_former_primary_takes_no_writes_of_any_account_once_it_is_fenced()
             assert "'root'@'%' may still write" in fence_of(finished)
         finally:
             node_state.executor.stop()
+
+
+@pytest.mark.mariadb
+@pytest.mark.parametrize(
+    "accounts",
+    [("management",) * 3, ("management", "app"), ("app", "management")],
+    ids=["three nodes", "first", "second"],
+)
+async def test_fence_ends_a_waiting_commit_of_its_own_account(accounts: tuple[str, ...]) -> None:
+    """A write probe is one, if discovery and recovery share an account."""
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB, semi_sync=True)
+        world = await LabWorld.of(fleet)
+        p, r1 = fleet
+        try:
+            await p.execute("GRANT ALL ON app.* TO primacy@'%'", "SET GLOBAL rpl_semi_sync_master_timeout = 3600000")
+            await p.execute("SET GLOBAL rpl_semi_sync_master_wait_point = AFTER_SYNC")
+            await r1.execute("STOP SLAVE", "RESET SLAVE ALL", "SET GLOBAL read_only = 0")
+            await world.look()
+            writes = []
+            for index, name in enumerate(accounts):
+                account = getattr(fleet.credentials, name)
+                statement = f"REPLACE INTO app.writes (id) VALUES ({int(name == 'app')}) /* {index} */"
+                writes.append(asyncio.create_task(p.execute(statement, account=account, timeout_s=60)))
+                await eventually(partial(runs, p, statement), within=10)
+                await eventually(partial(commits_wait, p), within=10)
+
+            finished = await world.execute(former(p, r1))
+
+            assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+            assert await p.variable("read_only") == "ON"
+            outcomes = await asyncio.gather(*writes, return_exceptions=True)
+            assert all(isinstance(outcome, pymysql.err.OperationalError) for outcome in outcomes), outcomes
+        finally:
+            world.executor.stop()
 
 
 @pytest.mark.mariadb

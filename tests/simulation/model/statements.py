@@ -29,6 +29,8 @@ async def apply(session: Session, operation: op.Operation) -> None:
             variables.applier_admits |= not replicates
             variables.tx_read_only = True
             server.kill_applications()
+            for own in [other for other in server.sessions if other.account is session.account and other.waiting]:
+                own.kill()
             await server.set_read_only(session, read_only=True)
         case op.SetReadOnly(read_only=read_only, administrators=administrators):
             await server.set_read_only(session, read_only=read_only, administrators=administrators is not False)
