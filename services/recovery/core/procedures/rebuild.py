@@ -224,6 +224,9 @@ def plan_rebuild(situation: Situation) -> Plan:
 
     # If commits hang or would hang during the copy, degrade or suspend the primary; see the module's docstring.
     unblocking_steps = [suspend_step(primary)] if donor is primary and _are_commits_stuck(primary, situation) else []
+    if unblocking_steps and (unread := _find_unread_acknowledger(server, primary, situation)):
+        reason = f"the probe of {unread} is late, so it is not known whether commits would wait during the copy; retry"
+        return refuse_plan(situation, (), PlanRefusal.VETO, reason)
     if _may_degrade_for_copy(primary, situation) and (
         unblocking_steps or _is_required_acknowledger(server, primary, situation)
     ):
@@ -349,6 +352,13 @@ def _list_acknowledgers(primary: Instance, situation: Situation) -> list[Instanc
         if replica.responds and replica.semi_sync.replica_status
         if replica.receives_from(primary.key)
     ]
+
+
+def _find_unread_acknowledger(server: Instance, primary: Instance, situation: Situation) -> InstanceKey | None:
+    """Return another replica that the primary may still count on, and whose reading has only become old."""
+    others = (replica for replica in situation.snapshot.direct_replicas(primary.key) if replica.key != server.key)
+    unread = (replica.key for replica in others if replica.reading.outdated and replica.semi_sync.replica_status)
+    return None if primary.semi_sync.lacks_replicas else next(unread, None)
 
 
 def _are_commits_stuck(primary: Instance, situation: Situation) -> bool:

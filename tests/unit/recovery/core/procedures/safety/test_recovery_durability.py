@@ -59,6 +59,7 @@ from services.shared.topology.channel import (
 )
 from services.shared.topology.convert import key_from_proto, key_to_proto
 from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica
+from services.shared.topology.reading_update import with_age
 from services.shared.topology.server import SemiSync, ServerSettings
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.recovery.driven import Journal, drive
@@ -142,6 +143,27 @@ def test_automatic_rebuild_does_not_begin_before_a_reconciliation_that_would_can
     situation = Situation(cluster, key("b"), NOW, RecoveryKind.REBUILD, target=P, automatic=True)
 
     assert plan_rebuild(situation).refusal_reason == (f"the durability of {P} is reconciled first" if is_held else "")
+
+
+@pytest.mark.parametrize(
+    ("other", "expected"),
+    [
+        (live("a"), [StepKind.COPY]),
+        (live("a", reading=LONG_DEAD), [StepKind.CONFIGURE, StepKind.COPY]),
+        (with_age(live("a"), outdated=True), []),
+    ],
+    ids=["acknowledges", "is down", "was not probed in time"],
+)
+def test_rebuild_does_not_degrade_for_a_replica_whose_probe_is_only_late(
+    other: Instance, expected: list[StepKind]
+) -> None:
+    servers = primary(reading=READ, semi_sync=WAITS), live("b", semi_sync=OFF), other
+    cluster = cluster_of(*servers, policy=Policy(durability=Durability.STRICT, degrade_after=MINUTE))
+
+    plan = plan_rebuild(Situation(cluster, key("b"), NOW, RecoveryKind.REBUILD, target=P))
+
+    assert [step.kind for step in plan.steps if step.kind is not StepKind.PREPARE] == expected
+    assert bool(plan.refusal) is not bool(expected)
 
 
 def test_commits_always_have_a_replica_while_the_settings_change() -> None:
