@@ -147,6 +147,13 @@ def test_replica_gives_up_a_name_only_if_that_lets_commits_continue(
         pytest.param({"executed": 99}, {}, False, id="its relay log is needed"),
         pytest.param({}, {"uptime": timedelta(seconds=5)}, False, id="its next attempt may succeed"),
         pytest.param({}, {"binlog_position": None}, False, id="no restart is known"),
+        pytest.param(
+            {"heartbeat_age": timedelta(seconds=20)},
+            {"uptime": timedelta(days=30)},
+            False,
+            id="a second network fails, and the log is rotated",
+            marks=pytest.mark.xfail(strict=True, raises=AssertionError, reason="a rotation counts as a restart"),
+        ),
     ],
 )
 def test_replica_follows_a_source_that_has_restarted_with_another_address(
