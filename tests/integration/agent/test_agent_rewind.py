@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import getpass
 import json
+import signal
 import struct
 from collections.abc import AsyncIterator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -159,6 +160,15 @@ async def _log_reader(world: World, server: LabInstance) -> AsyncIterator[None]:
 def _commit(server: LabInstance, statement: str) -> None:
     with contextlib.suppress(pymysql.MySQLError), server.connect(timeout_s=200) as connection:
         connection.cursor().execute(statement)
+
+
+async def _complete_by_kill(primary: LabInstance) -> None:
+    """End the wait of the first of `_CHANGES` on MariaDB, so that its client sees success."""
+    select = "SELECT id FROM information_schema.processlist WHERE state LIKE '%%semi-sync%%'"
+    (session,) = await eventually(lambda: primary.query(select), within=30)
+    await primary.execute(f"KILL QUERY {session['id']}")
+    await eventually(lambda: primary.query("SELECT 1 FROM app.t WHERE id = 3"), within=30)
+    await primary.execute("FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS")
 
 
 def _log_of(server: LabInstance) -> Path:
@@ -322,11 +332,12 @@ async def test_a_commit_that_a_kill_has_completed_keeps_mariadb_out(lab: Lab, tm
     async with world_of(lab, tmp_path, Flavor.MARIADB) as world:
         old = await world.healthy()
         async with world.waiting(old, _CHANGES[:1]):
-            select = "SELECT id FROM information_schema.processlist WHERE state LIKE '%%semi-sync%%'"
-            (session,) = await eventually(lambda: old.query(select), within=30)
-            await old.execute(f"KILL QUERY {session['id']}")
-            await eventually(lambda: old.query("SELECT 1 FROM app.t WHERE id = 3"), within=30)
-            await old.execute("FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS")
+            discovery = world.suite.node(1).processes[Service.DISCOVERY]
+            discovery.signal(signal.SIGSTOP)  # A probe that sees the commit prevents the failover.
+            await _complete_by_kill(old)
+            world.agent.reboot()
+            old.kill()
+            discovery.signal(signal.SIGCONT)
             await world.crash(old)
         rewind = await world.rewind(old)
         await old.start()
@@ -356,3 +367,29 @@ async def _check_with_a_cascade(server: LabInstance) -> None:
     key, settings = InstanceKey(server.host, server.port), ConnectionSettings(account.user, account.password)
     with pytest.raises(ExportFailed, match="may have cascaded"):
         await asyncio.to_thread(first_committed, key, _log_of(server).read_bytes(), settings)
+
+
+@pytest.mark.mariadb
+async def test_a_commit_that_a_probe_has_seen_completed_by_a_kill_prevents_the_failover(
+    lab: Lab, tmp_path: Path
+) -> None:
+    async with world_of(lab, tmp_path, Flavor.MARIADB) as world:
+        old, node = await world.healthy(), world.suite.node(1)
+
+        async def is_counted() -> bool:
+            return (await node.instances())[old.endpoint].semi_sync.unacknowledged_count == 1
+
+        async def is_refused() -> bool:
+            status = await primacy("status", environment={"PRIMACY_NODES": str(node.node)})
+            assert "strict durability forbids a possible data loss" in " ".join(status.out.split()), status.out
+            return True
+
+        async with world.waiting(old, _CHANGES[:1]):
+            await _complete_by_kill(old)
+            await eventually(is_counted, within=30)
+            world.agent.reboot()
+            old.kill()
+        await world.command("setting", "set", "recoveries", "on", "--reason", "test")
+
+        await eventually(is_refused, within=60, message=world.logs)
+        assert [entry.endpoint for entry in (await node.primaries()).values()] == [old.endpoint]
