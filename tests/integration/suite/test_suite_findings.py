@@ -161,6 +161,7 @@ async def lost_transactions(suite: Suite, fleet: Fleet) -> None:
     node, primary = suite.node(1), fleet["p"]
     for replica in fleet.replicas:
         await replica.execute("STOP REPLICA IO_THREAD")
+    await suite.caught_up()  # If the failover knew of only one stop, it would keep that as an operator's order.
     await primary.execute("INSERT INTO app.once VALUES (3)")
     primary.kill()
     successor = await assert_failed_over(suite, fleet, primary)
