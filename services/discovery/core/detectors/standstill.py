@@ -10,6 +10,7 @@ from services.shared.topology.channel import REASONABLE_LAG, BinlogPosition
 from services.shared.topology.gtid import find_missing
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import WaitCause
 from services.shared.topology.shortfall import Lack, Shortfall
 
 _NO_LAG: Final = timedelta(seconds=1)
@@ -32,7 +33,8 @@ class StallDetector:
         """Record a new reading of a replica with one source. Return whether its shortfalls have changed.
 
         A stall begins when the replica has been behind for `REASONABLE_LAG`, without progress and without a visible
-        cause.
+        cause. While commits wait for a replica, the cause may be a link that is about to heal. That time counts, but
+        the stall begins only if the replica still stands when the wait has ended.
 
         `source` is None if the server does not have exactly one channel, or if its source is unknown. That ends a
         stall.
@@ -48,8 +50,10 @@ class StallDetector:
                 self._behind_since[key] = now
         elif not _is_unexplained(previous, replica, source):
             self._behind_since.pop(key, None)
-        elif now - self._behind_since.setdefault(key, source.reading.last_seen_time or now) >= REASONABLE_LAG:
-            self._stalled.add(key)
+        else:
+            since = self._behind_since.setdefault(key, source.reading.last_seen_time or now)
+            if now - since >= REASONABLE_LAG and source.commit_wait is None:
+                self._stalled.add(key)
         return before != self.get_shortfalls(key)
 
     def forget(self, key: InstanceKey) -> None:
@@ -87,7 +91,8 @@ def _is_unexplained(previous: Instance, replica: Instance, source: Instance) -> 
     channel = replica.channels[0]
     if not (previous.replicating and channel.replicating) or channel.sql_delay:
         return False
-    if source.commit_wait is not None or not source.reading.last_check_valid:
+    may_not_send = source.commit_wait is not None and source.commit_wait.cause is not WaitCause.SEMI_SYNC
+    if may_not_send or not source.reading.last_check_valid:
         return False
     # A long transaction would show as lag. With lag, only an IO thread that stands still behind the source counts.
     if channel.lag is not None and channel.lag <= _NO_LAG:

@@ -16,7 +16,7 @@ from services.shared.topology.channel import BinlogPosition, ReplicationChannel,
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
-from services.shared.topology.server import CommitWait, Flavor
+from services.shared.topology.server import CommitWait, Flavor, WaitCause
 from services.shared.topology.shortfall import Lack, Shortfall
 
 NOW, MINUTE = datetime(2026, 1, 1, tzinfo=UTC), timedelta(minutes=1)
@@ -87,6 +87,26 @@ def test_standstill(of_channel: dict[str, Any], of_source: dict[str, Any], stand
     assert bool(standstills.get_shortfalls(R.key)) is stands_still, "it outlasts the source"
     standstills.record_reading(replica, replace(replica, executed_gtid_set="0-1-6"), source, NOW + MINUTE)
     assert not standstills.get_shortfalls(R.key)
+
+
+@pytest.mark.parametrize(
+    ("cause", "applied", "stands_still"),
+    [
+        pytest.param(WaitCause.SEMI_SYNC, R.executed_gtid_set, True, id="the cluster is degraded"),
+        pytest.param(WaitCause.SEMI_SYNC, "0-1-6", False, id="the link is back"),
+        pytest.param(WaitCause.DISK_FULL, R.executed_gtid_set, False, id="the source could not send"),
+    ],
+)
+def test_standstill_includes_the_time_in_which_commits_waited_for_a_replica(
+    cause: WaitCause, applied: str, stands_still: bool
+) -> None:
+    standstills, later = StallDetector(), NOW + MINUTE
+    for now in (NOW, later):
+        assert not standstills.record_reading(R, R, replace(P, commit_wait=CommitWait(NOW, cause)), now)
+
+    source = replace(P, reading=replace(P.reading, last_seen_time=later))
+
+    assert standstills.record_reading(R, replace(R, executed_gtid_set=applied), source, later) is stands_still
 
 
 def test_standstill_counts_from_the_first_reading_of_its_position() -> None:
