@@ -31,6 +31,7 @@ from services.shared.topology.server import (
     MariadbGtidState,
     SemiSync,
     ServerSettings,
+    WaitCause,
     is_flushing_each_commit,
 )
 from services.shared.topology.shortfall import Lack, Shortfall
@@ -336,6 +337,11 @@ class Instance(Value, frozen=True):
     def stalled(self) -> bool:
         """Whether its commits waited for a frozen or full disk when it was last probed successfully."""
         return self.commit_wait is not None and self.commit_wait.cause.is_failure
+
+    @property
+    def has_local_commit_wait(self) -> bool:
+        """Whether its commits wait, and are not known to wait for a replica: for the disk or a lock, for example."""
+        return self.commit_wait is not None and self.commit_wait.cause is not WaitCause.SEMI_SYNC
 
     @property
     def writable(self) -> bool:

@@ -10,7 +10,6 @@ from services.shared.topology.channel import REASONABLE_LAG, BinlogPosition
 from services.shared.topology.gtid import find_missing
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import WaitCause
 from services.shared.topology.shortfall import Lack, Shortfall
 
 _NO_LAG: Final = timedelta(seconds=1)
@@ -91,8 +90,7 @@ def _is_unexplained(previous: Instance, replica: Instance, source: Instance) -> 
     channel = replica.channels[0]
     if not (previous.replicating and channel.replicating) or channel.sql_delay:
         return False
-    may_not_send = source.commit_wait is not None and source.commit_wait.cause is not WaitCause.SEMI_SYNC
-    if may_not_send or not source.reading.last_check_valid:
+    if source.has_local_commit_wait or not source.reading.last_check_valid:
         return False
     # A long transaction would show as lag. With lag, only an IO thread that stands still behind the source counts.
     if channel.lag is not None and channel.lag <= _NO_LAG:

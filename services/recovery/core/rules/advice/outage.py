@@ -18,7 +18,6 @@ from services.shared.advice.advice import NO_ADVICE, Advice, ByHand, FreeDisk, S
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.server import WaitCause
 
 
 def advise_default(problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:
@@ -43,8 +42,7 @@ def advise_no_writer(problem: Problem, server: Instance, inputs: DecisionInput) 
     if not server.responds:
         return dry_runs.advise_failover(inputs, server.key) | problem.manual
     if server.leads:
-        is_locked = server.commit_wait is not None and server.commit_wait.cause is not WaitCause.SEMI_SYNC
-        is_explained = is_locked and not server.semi_sync.lacks_replicas
+        is_explained = server.has_local_commit_wait and not server.semi_sync.lacks_replicas
         return problem.manual if is_explained else advise_waiting_commits(problem, server, inputs)
     primary = inputs.cluster.primary
     return dry_runs.advise_restoring_writes(inputs, server.key if primary is None else primary.key)
