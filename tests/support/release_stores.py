@@ -22,6 +22,7 @@ from primacy.consensus.v1 import registry_pb2
 from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
+from lab.nodes.outcome import await_protection
 from lab.nodes.suite import Suite, SuiteNode
 from lab.ports import ports_in_a_row
 from tests.support.hosts import hosts_in
@@ -37,7 +38,7 @@ PASSPHRASE: Final = "correct horse battery staple\n"
 
 async def _record(directory: Path) -> dict[str, Any]:
     async with Lab() as lab:
-        fleet = await lab.deploy("p -> r1 r2")
+        fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
         async with Suite(fleet, directory, nodes=1) as suite:
             node = suite.node(1)
             await suite.settled(fleet)
@@ -48,19 +49,28 @@ async def _record(directory: Path) -> dict[str, Any]:
 
             await run(f"cluster name set {fleet.primary.endpoint} shop")
             await run("policy set shop --failure-timeout 8s --reason example")
+            await await_protection(suite)
             await run(f"switchover shop --to {fleet['r1'].endpoint}")
             await run("acknowledge --all --reason example")
             await suite.settled(fleet, primary=fleet["r1"])
+            await await_protection(suite)
             fleet["r1"].kill()
 
             async def has_failed_over() -> bool:
                 recoveries = await node.recoveries()
                 return sum(recovery.HasField("end_time") and recovery.epoch > 0 for recovery in recoveries) == 2
 
-            await eventually(has_failed_over, within=120, message=suite.logs)
+            await eventually(has_failed_over, within=60, message=suite.logs)
             await run("setting set recoveries off --reason example")
             await run(f"server downtime begin {fleet['r2'].endpoint} --for 2h --reason example")
+            await eventually(lambda: _has_stored_findings(directory), within=30, message=suite.logs)
             return await _content(node)
+
+
+def _has_stored_findings(directory: Path) -> bool:
+    (store,) = directory.rglob("analysis.db")
+    with contextlib.closing(sqlite3.connect(store)) as connection:
+        return connection.execute("SELECT 1 FROM analysis_change").fetchone() is not None
 
 
 async def _content(node: SuiteNode) -> dict[str, Any]:
