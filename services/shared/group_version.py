@@ -19,6 +19,7 @@ class GroupVersion(IntEnum):
     V0_2 = 2
     V0_3 = 3
     V0_4 = 4
+    V0_5 = 5
 
     def require(self, active: int, feature: str) -> None:
         """Raise `UpgradeUnfinished` if the active version is older; `feature` is the subject of its message."""

@@ -14,7 +14,7 @@ from services.consensus.api.registry_server import check_strict_timeout, read_re
 from services.consensus.app import ConsensusApp
 from services.consensus.core.state.commands import ItemWrite, Origin, WriteDeclarations
 from services.consensus.core.state.registry import POLICY, Item, Registry
-from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
+from services.shared.group_version import GroupVersion
 from services.shared.registry.policy import has_strict_timeout
 from services.shared.runtime.errors import DomainError, InvalidField
 from services.shared.runtime.system import in_thread
@@ -36,8 +36,7 @@ async def write_declarations(app: ConsensusApp, request: pb.WriteDeclarationsReq
         raise refusal
     if not request.items and not request.updates:
         return pb.WriteDeclarationsResponse()
-    # The latest one, because a file may have any field of a policy.
-    GroupVersion(MAX_GROUP_VERSION).require(app.loop.machine.group.version, "a fleet file")
+    GroupVersion.V0_4.require(app.loop.machine.group.version, "a fleet file")
     # Thousands of items take longer than a heartbeat may be late.
     command, refusals = await in_thread(check_items, command, request, registry.copy())
     if not refusals and not request.validate_only:
