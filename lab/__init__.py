@@ -10,6 +10,7 @@ ahead; without it the first deployment does.
 """
 
 from lab.accounts import Account, Credentials
+from lab.crowd import Crowd
 from lab.errors import LabError, MissingPrerequisite, ServerFailed, ServerUnavailable
 from lab.fleet import Fleet
 from lab.instance import LabInstance
@@ -23,6 +24,7 @@ __all__ = [
     "Account",
     "Acknowledgement",
     "Credentials",
+    "Crowd",
     "Flavor",
     "Fleet",
     "InvalidTopology",
