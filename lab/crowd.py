@@ -46,6 +46,7 @@ class Crowd:
         first_id: int = 1,
         account: Account | None = None,
         statements: Sequence[str] = (_INSERT,),
+        per_request: bool = False,
     ) -> None:
         """Write to the first of `instances`, and to the next one after an error.
 
@@ -56,6 +57,8 @@ class Crowd:
             first_id: Number of the first row. Crowds that share servers need ranges of their own.
             account: Whose sessions write, by default `app`, which stops at `read_only`.
             statements: One write, with `{id}` for its number. It is acknowledged when the last statement returns.
+            per_request: Each write has its own connection, and the writers take turns within a tick, as the workers of
+                a web server do. They use few connections until their commits wait, and may outnumber the server's.
         """
         self._instances = tuple(instances)
         self._writers = writers
@@ -63,6 +66,7 @@ class Crowd:
         self._tick_s = tick_s
         self._account = account or instances[0].credentials.app
         self._statements = statements
+        self._per_request = per_request
         self._ids = itertools.count(first_id)
         self._acknowledged: list[Acknowledgement] = []
         self._failed: list[int] = []
@@ -75,8 +79,9 @@ class Crowd:
         """Open all connections, which blocks, and then begin to write."""
         try:
             for index in range(self._writers):
-                connection = self._connect(self._instances[0])
-                self._threads.append(threading.Thread(target=self._run, args=(connection,), daemon=True))
+                connection = None if self._per_request else self._connect(self._instances[0])
+                turn_s = self._tick_s * index / self._writers if self._per_request else 0.0
+                self._threads.append(threading.Thread(target=self._run, args=(connection, turn_s), daemon=True))
                 for _ in range(index, self._idle, self._writers):
                     self._connect(self._instances[0])
         except BaseException:
@@ -121,14 +126,17 @@ class Crowd:
         rows = await successor.query("SELECT id FROM app.writes", timeout_s=30.0)
         return tuple(sorted(acknowledged - {int(row["id"]) for row in rows}))
 
-    def _run(self, first: _Connection) -> None:
-        connection: _Connection | None = first
+    def _run(self, connection: _Connection | None, turn_s: float) -> None:
         instances = itertools.cycle(self._instances)
         instance = next(instances)
-        while not self._ending.wait(self._tick_s - time.monotonic() % self._tick_s):
+        while not self._ending.wait(self._tick_s - (time.monotonic() - turn_s) % self._tick_s):
             try:
                 connection = connection or self._connect(instance)
                 self._write(connection, instance)
+                if self._per_request:
+                    self._connections.discard(connection)
+                    connection.close()
+                    connection = None
             except pymysql.err.MySQLError:
                 if connection is not None:
                     self._disconnect(connection)
