@@ -98,4 +98,3 @@ nav:
   - Contribute:
       - contributing/simulator.md
       - contributing/consensus.md
-      - reference/consensus-rules.md

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import statistics
 import tomllib
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
@@ -61,16 +60,14 @@ _NODE_ROWS: Final = {
     "start_to_healthy_s": "from the start until healthy, s",
     "start_cpu_s": "processor time of the start, s",
     "idle_percent_of_a_core": "idle, % of a core for each node",
-    "idle_pss_mb": "idle, memory (PSS) for each node, MB",
     "write_outage_ms": "write outage, ms",
     "stated_outage_ms": "the outage that primacy states, ms",
     "failover_cpu_ms": "processor time of all nodes, ms",
     "follower_cpu_ms": "of that on followers, ms",
 }
-_DURABILITY_MARKS: Final = {"default": "d", "strict": "s"}
 _READS: Final = {"commands": "commands", "methods": "methods of the API", "pages": "pages of the console"}
-_USUAL_READS: Final = ("stauts", "st<tab>", "status", "status, with a settings file", "topology", "history", "/")
-_SLOWEST_READS: Final = 5
+_USUAL_READS: Final = ("status", "topology", "history", "/")
+_SLOWEST_READS: Final = 3
 _FURTHER: Final = {
     "failover RTT_MS=40 DURABILITY=strict": "the outage at your distance; `BEFORE=commit` compares two versions",
     "failover PROFILE=busy": "the outage with 1,000 connections and a write load; needs sysbench",
@@ -141,16 +138,20 @@ def with_current_figures(readme: str) -> str:
     outages = _where(lines, section="alternatives", metric="write_outage_ms")
 
     def row(system: str) -> tuple[str, ...]:
-        medians_s = (_where(outages, system=system, mode=fault)[0]["p50"] / 1000 for fault in _OF_PRIMARY)
-        return system, *(f"{seconds:.1f} s" for seconds in medians_s)
+        cases = (_where(outages, system=system, mode=fault)[0] for fault in _OF_PRIMARY)
+        return system, *(f"{case['p50'] / 1000:.1f} s ({_runs(case)})" for case in cases)
 
     systems = (system for system in _values(outages, "system") if "one node" not in system)
     figures = _formatted(
         _table(("writes stop when", *_OF_PRIMARY.values()), map(row, systems)),
-        f"`make benchmarks` measured this with default settings, on one machine with {machine['cores']} cores for all"
-        " nodes and servers. Distance between sites, a proxy and routine work add to it.",
+        f"`make benchmarks` measured these medians with default settings, on one machine with {machine['cores']} cores"
+        " for all nodes and servers. Distance between sites, a proxy and routine work add to them.",
     )
     return _HEADLINE.sub(lambda marks: f"{marks[1]}\n\n{figures}\n{marks[2]}", readme)
+
+
+def _runs(line: Line) -> str:
+    return "1 run" if line["n"] == 1 else f"{line['n']} runs"
 
 
 def _formatted(*blocks: str) -> str:
@@ -192,9 +193,9 @@ def _alternatives(lines: Sequence[Line], commits: Sequence[Line]) -> Iterable[st
         ),
     )
     yield (
-        f"These are medians of {outages[0]['n']} runs, with the shortest and the longest; cases that wait for a timeout"
-        f" get a third of the runs. Acknowledged writes lost: {lost_count:.0f}. None of {blip_count:.0f} network"
-        " outages of 1.5 s caused a failover in primacy."
+        f"A figure with a range is the median of up to {max(line['n'] for line in outages)} runs; one without is a"
+        f" single run. Acknowledged writes lost: {lost_count:.0f}. None of {blip_count:.0f} network outages of 1.5 s"
+        " caused a failover in primacy."
     )
     yield "`make bench NAME=commits` inserts single rows. All servers share the processor, and have no distance."
 
@@ -311,44 +312,33 @@ def _availability(cells: Sequence[Line]) -> Iterable[str]:
     yield _table(("longest time without writes, s", *faults.values()), map(row, sorted(set(map(_durability, cells)))))
     yield (
         "The table leaves out the cases in which the work leaves no usable replica, so that writes may wait until a"
-        " server returns. A pair that loses its replica waits for `--degrade-after` or the semi-sync timeout, also"
-        " without a fault. The reference has"
-        " [each case](../reference/measurements.md#availability-during-routine-work). After three failovers in an"
-        " hour, [the cooldown](../how-to/policies.md#the-failover-cooldown) makes writes wait for a rebooting"
-        " primary."
+        " server returns. The reference has"
+        " [the method](../reference/measurements.md#availability-during-routine-work)."
     )
     yield (
-        f"Of the {len(cells)} cases, {sum(bool(cell['failures']) for cell in cells)} failed. Acknowledged writes lost:"
-        f" {sum(cell['lost_writes'] for cell in cells)}. Cases that needed a person:"
-        f" {len(_where(cells, person_needed=True))}. Cases with a false status:"
-        f" {len(_where(cells, status_true=False))}."
+        f"Each of the {len(cells)} cases ran once. Acknowledged writes lost:"
+        f" {sum(cell['lost_writes'] for cell in cells)}. False statuses: {len(_where(cells, status_true=False))}. Cases"
+        f" that needed an operator, for example to rebuild the old primary: {len(_where(cells, person_needed=True))}."
     )
+    if missed := [cell for cell in cells if cell["failures"]]:
+        yield "These cases missed their target:"
+        yield "\n".join(f"- {_describe_case(cell)}: {cell['failures'][0].partition(':')[0]}." for cell in missed)
+
+
+def _describe_case(cell: Line) -> str:
+    activity, fault, flavor, server_count = cell["mode"].split("/")[:4]
+    return f"{server_count} {_FLAVORS[flavor]} servers, {_FAULTS[fault]} during the work `{activity}`"
 
 
 def _availability_cells(cells: Sequence[Line]) -> Iterable[str]:
-    def outage(cell: Line) -> str:
-        flavor, server_count, durability = cell["mode"].split("/")[2:5]
-        figure = f"{cell['value']:.1f}" + (" †" if cell["awaits_servers"] else "")
-        setup = f"{_FLAVORS[flavor][:2]}{server_count}{_DURABILITY_MARKS.get(durability, '')}"
-        return f"**{figure} failed** ({setup})" if cell["failures"] else f"{figure} ({setup})"
-
     yield "## Availability during routine work"
     yield (
-        "In each cell of `make bench NAME=availability`, a fault happens during a routine activity. Every pair of"
-        " activity, fault, flavour, number of servers, durability, promotion rule, network and deployment occurs,"
-        " except that `SEED` chooses which networks meet which deployments."
-    )
-    yield (
-        "The hosts have names and a name server, and primacy is installed by its documented commands. The"
-        " [networks](../../benchmarks/availability/environments.py) add aliases, virtual IPs, IPv6, changing addresses,"
-        " and slow or hanging DNS. The deployments add nodes on the database hosts, a node that reaches no server,"
-        " other topologies, other server settings, and a fleet in `advise`."
-    )
-    yield (
-        "With slow or hanging DNS, the servers have `skip_name_resolve`, and strict clusters whose DNS hangs replicate"
-        " by address, as `primacy preflight` advises. So the table leaves out"
-        " [the longer outage](../concepts/supported.md#dns-outages) of a strict cluster whose channels have"
-        " names. A cell fails unless all of this holds:"
+        "`make bench NAME=availability` installs primacy by its documented commands, and runs every pair of activity,"
+        " fault, flavour, number of servers, durability, promotion rule and"
+        " [environment](../../benchmarks/availability/environments.py); `SEED` chooses which networks meet which"
+        " deployments. `semi-sync` clusters have `--rebuild-automatically`, and only MariaDB pairs have agents. With"
+        " slow or hanging DNS, the servers are set up as `primacy preflight` advises, so the figures leave out"
+        " [the longer outage](../concepts/supported.md#dns-outages) without that. Each case has these targets:"
     )
     yield (
         "- While the primary works, the application gets no error, except that a switchover closes its connections."
@@ -360,51 +350,10 @@ def _availability_cells(cells: Sequence[Line]) -> Iterable[str]:
     )
     if not cells:
         return
-    faults = _measured_faults(cells)
-    by_activity: dict[str, dict[str, list[Line]]] = {}
-    for cell in sorted(cells, key=lambda cell: cell["mode"]):
-        activity, fault = cell["mode"].split("/")[:2]
-        by_activity.setdefault(activity, {name: [] for name in faults})[fault].append(cell)
-    yield _table(
-        ("longest time without writes, s", *faults.values()),
-        (
-            (f"`{activity}`", *(", ".join(map(outage, column)) for column in by_fault.values()))
-            for activity, by_fault in by_activity.items()
-        ),
-    )
-    marks = "d is the default policy, and s" if "default" in map(_durability, cells) else "s"
     yield (
-        f"My is MySQL, and Ma is MariaDB, with the number of servers; {marks} is `strict`, for a pair with"
-        " `--degrade-after 5s`. The others have `semi-sync` with `--rebuild-automatically`. Only MariaDB pairs have"
-        " agents. †: the activity leaves no replica that may be promoted, or none to acknowledge commits, so writes may"
-        " wait until a server returns."
-    )
-    yield _environments(cells)
-    yield (
-        f"The table is for `SEED={cells[0]['seed']}` and {cells[0]['nodes']} nodes a cluster, at a median load average"
-        f" of {statistics.median(cell['load_average'] for cell in cells):.0f}."
-    )
-    if failed := [cell for cell in cells if cell["failures"]]:
-        yield "\n".join(f"- `{cell['mode']}`: {cell['failures'][0].partition(':')[0]}." for cell in failed)
-
-
-def _environments(cells: Sequence[Line]) -> str:
-    by_environment: dict[str, list[Line]] = {}
-    for cell in cells:
-        for environment in cell["mode"].split("/")[6:]:
-            by_environment.setdefault(environment, []).append(cell)
-
-    return _table(
-        ("environment", "cells", "failed", "longest time without writes, s, except †"),
-        (
-            (
-                f"`{environment}`",
-                str(len(group)),
-                str(sum(bool(cell["failures"]) for cell in group)),
-                _longest(group),
-            )
-            for environment, group in sorted(by_environment.items())
-        ),
+        f"The figures are for `SEED={cells[0]['seed']}` and {cells[0]['nodes']} nodes a cluster, at a median load"
+        f" average of {median(cell['load_average'] for cell in cells):.0f}."
+        " [results.jsonl](../../benchmarks/results.jsonl) has one line for each case."
     )
 
 
@@ -518,7 +467,8 @@ def _idle(lines: Sequence[Line]) -> Iterable[str]:
     yield "## An idle node"
     yield (
         "In `make bench NAME=idle`, three nodes watch three servers, without TLS and metrics. Each service has its own"
-        " interpreter, as under systemd. Most of the memory is imported Python code."
+        " interpreter, as under systemd. `primacy up` runs them in one, with about half the memory. The reference says"
+        " [what to provide](../reference/group.md#sizing)."
     )
     yield _table(
         ("", *_SERVICES),
@@ -562,7 +512,7 @@ def _fleet(lines: Sequence[Line]) -> Iterable[str]:
         " are real, replicate asynchronously, and lose their primaries."
         " A cluster is protected only after its primary is published, and a"
         " node without enough processor time starts slowly. `make bench NAME=fleet INSTANCES=3000` measures"
-        " another size, and the reference has [advice on sizing](../reference/group.md#sizing)."
+        " another size."
     )
     yield _table(
         (
@@ -598,10 +548,8 @@ def _reads(lines: Sequence[Line]) -> Iterable[str]:
     yield "## Commands, the API and the console"
     yield (
         "`make bench NAME=reads` times every command and public method that reads, and every page of the console in"
-        " Chromium. One node has a full history: 1,000 recoveries, 10,000 calls in the audit log, 20,000 changes of"
-        " findings and 50,000 events of servers. The large fleet is scripted, and has just been discovered: clusters of"
-        " three, a star of 200, a tree of 70 and a chain of 30. A call about one cluster names the largest, and a list"
-        " of the API asks for 1,000 entries in full."
+        " Chromium, on one node with a full history. The large fleet is scripted, and a call about one cluster names"
+        " its largest, with 200 servers."
     )
     if not timed:
         yield "`make benchmarks SECTIONS=reads` adds the figures to this page."
@@ -616,9 +564,10 @@ def _reads(lines: Sequence[Line]) -> Iterable[str]:
             *map(row_of, slowest),
         ),
     )
-    yield f"The last {_SLOWEST_READS} rows are the slowest calls with {sizes[-1]:,} servers."
-    if missing := [f"`{line['call']}` with {line['instances']:,} servers" for line in lines if line not in timed]:
-        yield f"These failed, or took more than a minute: {', '.join(missing)}."
+    yield f"The last {_SLOWEST_READS} rows are the slowest calls that finished with {sizes[-1]:,} servers."
+    for line in lines:
+        if line not in timed:
+            yield f"`{line['call']}` with {line['instances']:,} servers is not in the table, because {line['reason']}."
 
 
 def _where(lines: Iterable[Line], **facts: object) -> list[Line]:

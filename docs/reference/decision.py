@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from services.recovery.core.rules.decision.decision import Row
-from services.recovery.core.rules.rules import TABLES, Rule
+from services.recovery.core.rules.rules import OF_PRIMARY, TABLES, Rule
 
 ROLES_PAGE: Final = Path(__file__).with_name("roles.md")
 _GENERATED: Final = re.compile(r"(<!-- From rules.py: `make docs` -->).*?(<!-- End of rules.py -->)", re.DOTALL)
@@ -24,11 +24,9 @@ _SPELLINGS: Final = {"sql": "SQL", "semi sync": "semi-sync", "co primary": "co-p
 
 
 def with_current_decision(page: str) -> str:
-    """Return the page with its two generated parts: the everyday cases, and all others."""
+    """Return the page with its two generated parts: the everyday cases, and the other cases of the primary."""
     rules: dict[Row, Rule[Any]] = {rule.row: rule for table in TABLES for rule in table.rules}
-    others = []
-    for table in TABLES:
-        others += ["", f"### {table.title}", *_table(rule for rule in table.rules if rule.row not in _EVERYDAY)]
+    others = _table(rule for rule in OF_PRIMARY.rules if rule.row not in _EVERYDAY)
     parts = iter((_table(rules[row] for row in _EVERYDAY), others))
     return _GENERATED.sub(lambda marks: "\n".join((marks[1], *next(parts), "", marks[2])), page)
 
@@ -36,8 +34,7 @@ def with_current_decision(page: str) -> str:
 def _table(rules: Iterable[Rule[Any]]) -> Iterator[str]:
     yield "\n| case | what happens |\n| -- | -- |"
     for rule in rules:
-        unless = f" *Unless: {'; '.join(map(_name, rule.after))}.*" if rule.after else ""
-        yield f"| {_name(rule.row)} | {rule.sentence}{unless} |"
+        yield f"| {_name(rule.row)} | {rule.sentence} |"
 
 
 def _name(row: Row) -> str:

@@ -8,7 +8,8 @@ import json
 import re
 import sys
 import textwrap
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,6 +27,10 @@ from services.shared.runtime.rpc.contract import FOR_NODES, contract_comments, p
 from services.shared.runtime.security.roles import REQUIRED
 
 HERE: Final = Path(__file__).parent
+_MIN_COMMON_USES: Final = 9
+"""An option that this many commands have, with the same help, is explained only once."""
+_GLOBAL_OPTIONS: Final = ("--nodes", "--output", "--timeout")
+"""Nearly every command has these, so the commands do not list them."""
 
 
 def settings_page() -> str:
@@ -63,40 +68,58 @@ def _attribute_docs(kind: type) -> dict[str, str]:
     return docs
 
 
+def _one_line(text: str) -> str:
+    return " ".join(text.split())
+
+
 def _cell(text: str) -> str:
-    return " ".join(text.split()).replace("|", "\\|")
+    return _one_line(text).replace("|", "\\|")
 
 
 def commands_page() -> str:
     """Return the page of all commands."""
+    commands = {" ".join(words): command for words, command in load_commands() if not hasattr(command, "commands")}
+    uses = Counter(_option_line(option) for command in commands.values() for option in _options(command))
+    common = [line for line, count in uses.most_common() if count >= _MIN_COMMON_USES]
     lines = [
         "# Commands\n",
         f"```\n{overview()}```\n",
         "`primacy COMMAND --help` prints the same as this page, and `primacy --install-completion` sets up the shell.",
         "[JSON output](json.md) has what each command prints with `--output json`.\n",
         f"{EXIT_CODES}\n",
-        *(line for words, command in load_commands() for line in _command(command, " ".join(("primacy", *words)))),
+        "## Common options\n",
+        "Every command that calls the nodes has `--nodes` and `--timeout`, and nearly every command has `--output`.",
+        "The other common options appear in the synopsis of each command that has them.\n",
+        *common,
+        "",
+        *(line for path, command in commands.items() for line in _command(command, f"primacy {path}", common)),
     ]
     return GENERATED_MARK + "\n".join(lines)
 
 
-def _command(command: Any, path: str) -> Iterator[str]:
-    if hasattr(command, "commands"):
-        return
-    arguments = [each for each in command.params if each.param_type_name == "argument"]
-    options = [each for each in command.params if each.param_type_name == "option" and not each.hidden]
-    usage = " ".join(_word(each) if each.required else f"[{_word(each)}]" for each in arguments)
+def _command(command: Any, path: str, common: Collection[str]) -> Iterator[str]:
+    arguments = [parameter for parameter in command.params if parameter.param_type_name == "argument"]
+    synopsis = [_word(argument) if argument.required else f"[{_word(argument).strip('[]')}]" for argument in arguments]
+    details = [f"- `{_word(argument)}`: {_one_line(argument.help)}" for argument in arguments if argument.help]
+    for option in _options(command):
+        if _option_line(option) not in common:
+            details.append(_option_line(option))
+        elif option.opts[0] not in _GLOBAL_OPTIONS:
+            synopsis.append(option.opts[0] if option.required else f"[{option.opts[0]}]")
     yield f"## {path}\n"
+    if synopsis:
+        yield f"`{path} {' '.join(synopsis)}`\n"
     yield f"{inspect.cleandoc(command.help or '')}\n"
-    yield f"```\n{path} {usage}".rstrip() + f"{' [OPTIONS]' if options else ''}\n```\n"
-    if command.params:
-        yield "| | |\n|---|---|"
-        for each in (*arguments, *options):
-            name = _word(each) if each in arguments else ", ".join((*each.opts, *each.secondary_opts))
-            # GitHub ends a cell at a bar within code, and the site would show a backslash before it.
-            code = "\\|".join(f"`{choice}`" for choice in name.split("|"))
-            yield f"| {code} | {_cell(each.help or '')} |"
-        yield ""
+    if details:
+        yield "\n".join(details) + "\n"
+
+
+def _options(command: Any) -> list[Any]:
+    return [parameter for parameter in command.params if parameter.param_type_name == "option" and not parameter.hidden]
+
+
+def _option_line(option: Any) -> str:
+    return f"- `{', '.join((*option.opts, *option.secondary_opts))}`: {_one_line(option.help or '')}"
 
 
 def _word(argument: Any) -> str:
@@ -109,21 +132,28 @@ def api_page() -> str:
         "# The gRPC API\n",
         "Port 14053 of each node serves all public methods, for [grpcurl](grpcurl.md) and",
         "[stubs](../how-to/clients.md). The gateway serves them as JSON over [HTTP](http.md).",
-        "The messages are described in [protos/](../../protos/primacy).",
-        "The last column is the required [role](../how-to/security.md#who-may-call).\n",
+        "Each method is listed with the [role](../how-to/security.md#who-may-call) that it needs. The `.proto` file of",
+        "its service has its messages, details and errors, which `grpcurl describe` prints too.\n",
     ]
     comments = contract_comments()
     for file in sorted(public_files(), key=lambda file: file.name):
         for service in file.service:
             name = f"{file.package}.{service.name}"
-            lines += [f"## {name}\n", f"{comments[name]}\n", "| method | | role |\n|---|---|---|"]
+            lines += [f"## {name}\n", f"{comments[name]} See [{Path(file.name).name}](../../protos/{file.name}).\n"]
             for method in service.method:
-                role, comment = REQUIRED.get(f"/{name}/{method.name}"), _cell(comments[f"{name}.{method.name}"])
-                stream = " (stream)" if method.server_streaming else ""
-                comment += " For nodes: reflection omits it." if f"{service.name}.{method.name}" in FOR_NODES else ""
-                lines.append(f"| `{method.name}`{stream} | {comment} | {role.word if role else ''} |")
+                if f"{service.name}.{method.name}" in FOR_NODES:
+                    continue
+                role = REQUIRED.get(f"/{name}/{method.name}")
+                caller = role.word if role else "called by primacy"
+                stream = ", stream" if method.server_streaming else ""
+                summary = _first_sentence(comments[f"{name}.{method.name}"])
+                lines.append(f"- `{method.name}` ({caller}{stream}): {summary}")
             lines.append("")
     return GENERATED_MARK + "\n".join(lines)
+
+
+def _first_sentence(text: str) -> str:
+    return re.split(r"(?<=\.) (?=[A-Z`])", _one_line(text), maxsplit=1)[0]
 
 
 _LEVELS: Final = {"debug": "DEBUG", "info": "INFO", "warning": "WARNING", "error": "ERROR", "exception": "ERROR"}
@@ -135,11 +165,18 @@ def events_page() -> str:
     lines = [
         "# Events in the logs\n",
         "Each line has `time`, `level`, `service`, `node` and `event`, and the fields below. The first word of an",
-        "event is the service, or a part that all services have.\n",
-        "| event | level | fields |\n|---|---|---|",
-        *(f"| `{event}` | {level} | {', '.join(f'`{each}`' for each in fields)} |" for event, level, fields in found),
+        "event is the service, or a part that all services have.",
     ]
+    for level in ("ERROR", "WARNING", "INFO", "DEBUG"):
+        lines.append(f"\n## {level}\n")
+        lines += (_event_line(event, fields) for event, own_level, fields in found if own_level == level)
     return GENERATED_MARK + "\n".join(lines) + "\n"
+
+
+def _event_line(event: str, fields: Collection[str]) -> str:
+    if not fields:
+        return f"- `{event}`"
+    return f"- `{event}`: {', '.join(f'`{field}`' for field in fields)}"
 
 
 def _events(file: Path) -> Iterator[tuple[str, str, tuple[str, ...]]]:

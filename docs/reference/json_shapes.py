@@ -21,20 +21,21 @@ With `--output json`, a command prints one object per line, always of the type b
 text. A field with `?` may be absent. A type with a link to a `.proto` file is that message in protobuf's JSON mapping,
 with the field names of the file: 64-bit integers are strings, and enum values are names.
 
-| command | prints |
+| commands | print |
 |---|---|"""
 
 
 def json_page() -> str:
     """Return the page; raise `TypeError` if a command with `--output` does not declare what it prints."""
     objects: dict[str, Any] = {}
-    lines = [_INTRODUCTION]
+    commands_by_type: dict[str, list[str]] = {}
     for path, command in load_commands():
         if any(parameter.name == "output" for parameter in command.params):
             shape = json_shape(command.callback)
             if shape in (None, Any):
                 raise TypeError(f"`primacy {' '.join(path)}` does not declare the shape of its JSON")
-            lines.append(f"| `{' '.join(path)}` | {_type_text(shape, objects)} |")
+            commands_by_type.setdefault(_type_text(shape, objects), []).append(f"`{' '.join(path)}`")
+    lines = [_INTRODUCTION, *(f"| {', '.join(names)} | {text} |" for text, names in commands_by_type.items())]
     sections: dict[str, list[str]] = {}
     while names := sorted(objects.keys() - sections):
         sections |= {name: _section(objects[name], objects) for name in names}
@@ -44,12 +45,13 @@ def json_page() -> str:
 def _section(kind: Any, objects: dict[str, Any]) -> list[str]:
     lines = [f"\n## {kind.__name__}\n"]
     lines += [f"{inspect.cleandoc(kind.__doc__)}\n"] if kind.__doc__ else []
-    lines.append("| field | type |\n|---|---|")
+    fields_by_type: dict[str, list[str]] = {}
     for name, hint in get_type_hints(kind, include_extras=True).items():
         mark = get_origin(hint) if get_origin(hint) in (Required, NotRequired) else None
         is_optional = mark is NotRequired or (mark is None and not getattr(kind, "__total__", True))
-        lines.append(f"| `{name}`{'?' * is_optional} | {_type_text(get_args(hint)[0] if mark else hint, objects)} |")
-    return lines
+        type_text = _type_text(get_args(hint)[0] if mark else hint, objects)
+        fields_by_type.setdefault(type_text, []).append(f"`{name}`{'?' * is_optional}")
+    return lines + [f"- {', '.join(names)}: {type_text}" for type_text, names in fields_by_type.items()]
 
 
 def _type_text(kind: Any, objects: dict[str, Any]) -> str:

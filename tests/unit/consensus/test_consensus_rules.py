@@ -1,4 +1,4 @@
-"""Every rule has a test that names it, and the code cites no other rule (`docs/reference/consensus-rules.md`)."""
+"""Every rule has a test that names it, and the code cites no other rule (`services/consensus/RULES.md`)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
-RULES = re.findall(r"^\| ([A-Z]\d+) \|", (ROOT / "docs/reference/consensus-rules.md").read_text(), re.MULTILINE)
+RULES = re.findall(r"^\| ([A-Z]\d+) \|", (ROOT / "services/consensus/RULES.md").read_text(), re.MULTILINE)
 CITED = re.compile(r"\b([TCERLMAPFSNWI][1-9]\d?)\b")
 
 SHOWN_BY = {

@@ -1,7 +1,7 @@
 """The rules for all that primacy does to a cluster automatically, as five tables. Pure.
 
 In each table, at most one rule (row) applies to a server: the first that matches. The rules that a rule names in
-`after` take precedence over it. `docs/reference/roles.md` is generated from the tables.
+`after` take precedence over it. `docs/reference/roles.md` has the rules of the primary.
 
 A rule exists for a common situation, or because safety or a correct status needs it. A rare coincidence gets no rule:
 the server is marked with data drift or as a side of a split brain, and an operator decides.
