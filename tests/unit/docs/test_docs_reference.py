@@ -59,6 +59,11 @@ def test_links_lead_somewhere(page: Path) -> None:
             assert anchor in anchors_of(linked), f"{target}#{anchor}"
 
 
+@pytest.mark.parametrize("page", WRITTEN, ids=lambda page: page.name)
+def test_no_page_links_to_itself(page: Path) -> None:
+    assert f"]({page.name})" not in page.read_text(encoding="utf-8")
+
+
 @pytest.mark.parametrize("page", WRITTEN[1:], ids=lambda page: page.name)
 def test_pages_begin_with_their_purpose(page: Path) -> None:
     assert re.match(r"# .+\n\nThis page (explains|lists|shows)", page.read_text(encoding="utf-8"))
