@@ -24,6 +24,7 @@ from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import RetryPolicy
 from services.shared.group.record import SavedFlushing
+from services.shared.mysql.application_sessions import OpenTransaction
 from services.shared.mysql.binlog import listed_earlier_gtids
 from services.shared.mysql.commit_waits import committed_position
 from services.shared.mysql.dialect import Dialect
@@ -503,7 +504,10 @@ class ModelSession(port.Session):
     def uncommitted(self) -> set[int]:
         return set()  # Each transaction of the model is one statement.
 
-    def prepared_count(self) -> int:
+    def open_transactions(self) -> list[OpenTransaction]:
+        return []
+
+    def count_xa_prepares(self) -> int:
         return 0
 
     def open_writes(self) -> list[port.OpenWrite]:

@@ -1,6 +1,7 @@
 """Waits for the long writes of a healthy primary, and blocks all others. Runs in a thread, under the lease.
 
-`client_drain.py` ends the sessions of applications, and `privileged_clients.py` explains the lock on MariaDB.
+`client_drain.py` ends the sessions of applications, `xa.py` their XA transactions, and `privileged_clients.py` explains
+the lock on MariaDB.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from services.recovery.core.model.recovery import NO_OPTIONS
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.block import AwaitWritesCommand, AwaitWritesResult, BlockCommand, BlockResult
 from services.recovery.core.model.steps.command import StepResult
+from services.recovery.execute import xa
 from services.recovery.execute.catch_up import why_behind
 from services.recovery.execute.client_drain import (
     await_long_writes,
@@ -45,6 +47,8 @@ def await_writes(work: Work[AwaitWritesCommand]) -> StepResult:
     last_old_id = find_last_old_session(work, work.command.young_for) if work.command.young_for else None
     if refusal := await_long_writes(work, wait):
         return work.failed(_left_alone(work, refusal))
+    if problem := xa.await_earlier_transactions(work, wait.timeout):
+        return work.failed(problem)
     return AwaitWritesResult(work.number, StepState.DONE, wait.goal, last_old_id=last_old_id)
 
 
@@ -64,6 +68,8 @@ def block(work: Work[BlockCommand]) -> StepResult:
     state = work.read()
     mariadb = work.session.dialect.mariadb
     if state.read_only and state.super_read_only and not mariadb:
+        if problem := xa.why_still_prepared(work):
+            return work.failed(problem)
         outcome = "it was already read-only"
         return BlockResult(work.number, StepState.DONE, outcome, gtid_set=state.executed_gtid_set)
     behind = "" if state.read_only else _why_not_yet(work)
@@ -71,7 +77,8 @@ def block(work: Work[BlockCommand]) -> StepResult:
         return StepResult(work.number, StepState.SKIPPED, behind)
     work.session.take(work.guard)
     note_privileged_clients(work)
-    waits = () if state.read_only else work.command.step.get_operations(WaitForClients)
+    is_xa_finished_first = not mariadb and xa.is_in_use(work)
+    waits = () if state.read_only or is_xa_finished_first else work.command.step.get_operations(WaitForClients)
     try:
         drained = [drain_clients(work, wait.timeout, work.command.last_old_id) for wait in waits]
     except GivenUp as given_up:
@@ -83,8 +90,12 @@ def block(work: Work[BlockCommand]) -> StepResult:
         _block_every_account(work)
         outcome = "read-only for every account; application sessions were closed"
     else:
+        if is_xa_finished_first:
+            xa.let_managers_finish(work)
         closed = close_sessions(work) if work.command.step.get_operations(KillSessions) else 0
         outcome = f"read-only; application sessions closed: {closed + force_read_only(work, work.limits.block_wait)}"
+    if problem := xa.why_still_prepared(work):
+        return work.failed(problem)
     if mariadb:
         work.session.read_ahead(Ahead.SERVER, Ahead.END_OF_LOG)
     return BlockResult(

@@ -51,7 +51,6 @@ def _refused_logins(work: AnyWork, replica: Instance) -> str:
 def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:
     note_privileged_clients(work)
     warning = describe_read_only_bypass(state.key, work.session.earlier_clients)
-    count = work.session.prepared_count()  # A read-only server still commits them.
-    prepared = f"warning: end its prepared XA transactions ({count}) on the new primary; here, a commit would be lost"
-    outcome = "; ".join(filter(None, ("is writable", warning, prepared if count else "")))
+    work.session.earlier_xa_prepares = work.session.count_xa_prepares()
+    outcome = "; ".join(filter(None, ("is writable", warning)))
     return work.done(outcome, reading=state)

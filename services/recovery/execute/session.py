@@ -34,6 +34,7 @@ from services.recovery.core.procedures.engine.lease import LeaseGuard, to_nanose
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, is_transient
 from services.shared.group.record import SavedFlushing
+from services.shared.mysql.application_sessions import OpenTransaction
 from services.shared.mysql.auth_plugins import AuthPlugin
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import InvalidResponse, MysqlError, ServerTimeout, StatementFailed
@@ -228,6 +229,8 @@ class Session(ABC):
         """A promotion has read the server as read-only, and has not sent the operation that enables writes."""
         self.earlier_clients: set[str] = set()
         """MariaDB: those that were connected before this session locked them out."""
+        self.earlier_xa_prepares: int | None = None
+        """The result of `count_xa_prepares` at the preflight of a switchover."""
         self.keeps_clients_out = False
         """MariaDB: the server was last read as a replica on which `tx_read_only` also binds privileged accounts."""
         self.progress = ""
@@ -708,8 +711,12 @@ class Session(ABC):
         """Return the sessions that have changed rows and not committed."""
 
     @abstractmethod
-    def prepared_count(self) -> int:
-        """Return the number of prepared XA transactions that belong to no session."""
+    def open_transactions(self) -> list[OpenTransaction]:
+        """Return the transactions with changes, also the prepared XA transactions that belong to no session."""
+
+    @abstractmethod
+    def count_xa_prepares(self) -> int:
+        """Return how many XA transactions have been prepared since the start of the server."""
 
     @abstractmethod
     def open_writes(self) -> list[OpenWrite]:

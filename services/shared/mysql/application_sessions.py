@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from services.shared.mysql.dialect import Dialect, literal
 
@@ -37,10 +37,19 @@ _MYSQL_IDLE_MS: Final = (
 _TRANSACTION: Final = re.compile(
     r"^---TRANSACTION [^\n]*ACTIVE[^\n]*\n(?:[^-][^\n]*\n){0,4}?(?:MySQL|MariaDB) thread id (\d+)", re.MULTILINE
 )
+_OPEN: Final = re.compile(r"^---TRANSACTION (\d+), ACTIVE( \(PREPARED\))?[^\n]*\n((?:[^-][^\n]*\n){0,5})", re.MULTILINE)
 _TRUNCATED: Final = "... truncated..."
 _MAX_SCANS: Final = 32
 """On a busy host, a session can begin a transaction while others are killed, so each is checked right before its own
 kill. MariaDB scans all sessions for a check, so a large pool is checked in groups."""
+
+
+class OpenTransaction(NamedTuple):
+    """An InnoDB transaction with changes. An ordinary commit is prepared too, for a moment, and has a session."""
+
+    id: int
+    is_prepared: bool
+    has_session: bool
 
 
 def select_sessions(dialect: Dialect) -> str:
@@ -69,6 +78,17 @@ def select_sessions(dialect: Dialect) -> str:
 def in_transaction(innodb_status: str) -> set[int] | None:
     """Return the sessions with an open transaction; None if the server has shortened the list."""
     return None if _TRUNCATED in innodb_status else set(map(int, _TRANSACTION.findall(innodb_status)))
+
+
+def parse_open_transactions(innodb_status: str) -> list[OpenTransaction] | None:
+    """Return the transactions that have changed rows or are prepared; None if the list is not complete."""
+    if _TRUNCATED in innodb_status or "END OF INNODB MONITOR OUTPUT" not in innodb_status:
+        return None
+    return [
+        OpenTransaction(int(number), bool(prepared), has_session=" thread id " in details)
+        for number, prepared, details in _OPEN.findall(innodb_status)
+        if prepared or "undo log entries" in details
+    ]
 
 
 def kill_idle(dialect: Dialect, sessions: Sequence[tuple[int, int]]) -> tuple[str, ...]:

@@ -227,12 +227,13 @@ async def test_what_mysql_still_logs_while_it_is_read_only_is_handed_over_or_nam
             assert await is_writable(p)
 
             # The end of a prepared transaction is acknowledged after the block: the successor gets it.
+            # Only a switchover before a shutdown goes on with such transactions.
             for number in (2, 3):
                 await prepare(p, number)
             node_state.after[StepKind.BLOCK] = partial(p.execute, "XA COMMIT 'x2'")
             # Another one ends after the promotion: that is named, and the old primary stays apart.
             node_state.after[StepKind.PROMOTE] = partial(p.execute, "XA COMMIT 'x3'")
-            finished = await node_state.switch_over(RecoveryOptions(key_of(r1)))
+            finished = await node_state.switch_over(RecoveryOptions(key_of(r1), kill_long_writes=True))
             assert finished.state is RecoveryState.SUCCEEDED_WITH_LOSSES, told(finished)
             assert set(await rows(r1)) == {1, 2}
             assert finished.lost_replicas == (key_of(p),)

@@ -219,19 +219,6 @@ async def test_transaction_that_outlasts_the_drain_never_sees_a_read_only_server
     assert (await is_writable(r1), await rows(r1)) == (True, [])
 
 
-async def test_prepared_xa_transaction_is_warned_of_and_moves(world: LabWorld) -> None:
-    write = "INSERT INTO app.writes (id) VALUES (1)"
-    await world.fleet["p"].execute("XA START 'x'", write, "XA END 'x'", "XA PREPARE 'x'")
-
-    async def is_replicated() -> bool:
-        return bool(await world.fleet["r1"].query("XA RECOVER"))
-
-    await eventually(is_replicated, within=10)
-    assert "prepared XA transactions (1)" in " ".join(step.outcome for step in (await switch_over(world)).steps)
-    await world.fleet["r1"].execute("XA COMMIT 'x'")
-    await eventually(partial(has_row, world.fleet["p"], 1), within=10)
-
-
 @pytest.mark.mysql
 async def test_target_that_lacks_the_plugin_of_an_application_is_not_promoted(lab: Lab) -> None:
     fleet = await lab.deploy("p -> r1", version="8.4", options_for={"p": ["--mysql-native-password=ON"]})

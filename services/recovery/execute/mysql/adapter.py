@@ -78,7 +78,8 @@ class MysqlSession(SqlSession):
     waiting_statements = queries.waiting_statements
     wait_cause = queries.wait_cause
     uncommitted = queries.uncommitted
-    prepared_count = queries.prepared_count
+    open_transactions = queries.open_transactions
+    count_xa_prepares = queries.count_xa_prepares
     open_writes = queries.open_writes
     row_lockers = queries.row_lockers
     backup_lock_holders = queries.backup_lock_holders

@@ -613,11 +613,11 @@ _WRITING: Final = (
     " CONVERT_TZ(trx_started, 'SYSTEM', @@SESSION.time_zone), NOW()), 0) AS age_s"
     " FROM information_schema.innodb_trx WHERE trx_mysql_thread_id > 0"
 )
-_PREPARED: Final = (
-    "SELECT COUNT(*) AS count FROM information_schema.innodb_trx"
-    " WHERE trx_mysql_thread_id = 0 AND trx_rows_modified > 0 AND trx_state = 'RUNNING'"
+_CHANGING: Final = (
+    "SELECT trx_id AS id, trx_mysql_thread_id AS session FROM information_schema.innodb_trx"
+    " WHERE trx_rows_modified > 0 AND trx_state = 'RUNNING'"
 )
-"""`XA RECOVER` would need a further privilege."""
+_XA_PREPARES: Final = "SHOW GLOBAL STATUS LIKE 'Com_xa_prepare'"
 _RUNNING: Final = (
     "SELECT ID AS id, TIME AS age_s, HEX(LEFT(INFO, 500)) AS beginning FROM {processlist}"
     " WHERE COMMAND IN ('Query', 'Execute') AND TIME >= 1 AND COALESCE(STATE, '') NOT LIKE 'Waiting%'"
@@ -1089,8 +1089,20 @@ def uncommitted(session: SqlSession) -> set[int]:
     return {int(row["id"]) for row in session.query(_UNCOMMITTED)[0]}
 
 
-def prepared_count(session: SqlSession) -> int:
-    return int(session.query(_PREPARED)[0][0]["count"])
+def open_transactions(session: SqlSession) -> list[application_sessions.OpenTransaction]:
+    # `XA RECOVER` would need a further privilege.
+    ((status,),) = session.query(application_sessions.INNODB_STATUS)
+    if (transactions := application_sessions.parse_open_transactions(str(status["Status"]))) is not None:
+        return transactions
+    # This table does not show the state, so any transaction may be prepared.
+    return [
+        application_sessions.OpenTransaction(int(row["id"]), is_prepared=True, has_session=bool(int(row["session"])))
+        for row in session.query(_CHANGING)[0]
+    ]
+
+
+def count_xa_prepares(session: SqlSession) -> int:
+    return sum(int(row["Value"]) for row in session.query(_XA_PREPARES)[0])
 
 
 def open_writes(session: SqlSession) -> list[OpenWrite]:
