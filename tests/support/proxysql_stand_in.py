@@ -37,13 +37,18 @@ _REPLICATION_COLUMNS = """
     reader_hostgroup INT NOT NULL UNIQUE CHECK (reader_hostgroup <> writer_hostgroup),
     check_type VARCHAR NOT NULL DEFAULT 'read_only',
     comment VARCHAR NOT NULL DEFAULT ''"""
+_RULE_COLUMNS = """
+    rule_id INTEGER PRIMARY KEY NOT NULL,
+    active INT NOT NULL DEFAULT 0,
+    destination_hostgroup INT DEFAULT NULL,
+    retries INT CHECK (retries >= 0 AND retries <= 1000),
+    apply INT NOT NULL DEFAULT 0"""
 _IGNORED = ("SET NAMES ", "SET AUTOCOMMIT", "BEGIN", "COMMIT", "ROLLBACK")
 _WITHOUT_EFFECT = ("LOAD MYSQL USERS",)
 _OTHER_TABLES = """
     ATTACH ':memory:' AS monitor;
     CREATE TABLE monitor.mysql_server_ping_log (hostname, port, time_start_us, ping_error);
     CREATE TABLE mysql_users (username, password, default_hostgroup);
-    CREATE TABLE mysql_query_rules (destination_hostgroup);
     CREATE TABLE mysql_query_rules_fast_routing (destination_hostgroup);
     CREATE TABLE sessions (hostgroup_id, hostname, port, used);
     CREATE VIEW stats_mysql_connection_pool (hostgroup, srv_host, srv_port, status, ConnUsed, ConnOK, ConnERR) AS
@@ -78,6 +83,8 @@ class ProxysqlStandIn:
             self._tables.execute(f"CREATE TABLE {table} ({_COLUMNS})")
         for table in ("mysql_replication_hostgroups", "runtime_mysql_replication_hostgroups"):
             self._tables.execute(f"CREATE TABLE {table} ({_REPLICATION_COLUMNS})")
+        for table in ("mysql_query_rules", "runtime_mysql_query_rules", "disk.mysql_query_rules"):
+            self._tables.execute(f"CREATE TABLE {table} ({_RULE_COLUMNS})")
         for table in ("global_variables", "runtime_global_variables", "disk.global_variables"):
             self._tables.execute(f"CREATE TABLE {table} (variable_name PRIMARY KEY, variable_value)")
             self._tables.execute(f"INSERT INTO {table} VALUES ('mysql-query_retries_on_failure', '1')")
@@ -99,6 +106,10 @@ class ProxysqlStandIn:
                     self._copy("disk.mysql_servers")
                 case "SAVE MYSQL SERVERS FROM RUNTIME":
                     self._copy("mysql_servers", "runtime_mysql_servers")
+                case "LOAD MYSQL QUERY RULES TO RUNTIME":
+                    self._copy("runtime_mysql_query_rules", "mysql_query_rules WHERE active = 1")
+                case "SAVE MYSQL QUERY RULES TO DISK":
+                    self._copy("disk.mysql_query_rules", "mysql_query_rules")
                 case "LOAD MYSQL VARIABLES TO RUNTIME":
                     self._copy("runtime_global_variables", "global_variables")
                 case "SAVE MYSQL VARIABLES TO DISK":

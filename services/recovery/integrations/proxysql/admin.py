@@ -43,7 +43,7 @@ _RETRIES: Final = "mysql-query_retries_on_failure"
 _SELECT_RETRIES: Final = (
     f"SELECT variable_value FROM runtime_global_variables WHERE variable_name = {literal(_RETRIES)}"  # noqa: S608
 )
-END_RETRIES: Final = (f"SET {_RETRIES} = 0", "LOAD MYSQL VARIABLES TO RUNTIME", "SAVE MYSQL VARIABLES TO DISK")
+_END_RETRIES: Final = (f"SET {_RETRIES} = 0", "LOAD MYSQL VARIABLES TO RUNTIME", "SAVE MYSQL VARIABLES TO DISK")
 _PING: Final = "SELECT 1"
 _Result = Sequence[Sequence[Any]]
 
@@ -121,10 +121,22 @@ class Admin:
             any(value == "ON" for _, value in read_only),
         )
 
-    async def repeats_statements(self) -> bool:
-        """Return whether ProxySQL sends a statement outside a transaction again if its connection breaks."""
-        (rows,) = await self._thread.run(lambda: self._read(_SELECT_RETRIES))
-        return [value for (value,) in rows] != ["0"]
+    async def plan_end_of_retries(self, writer_hostgroups: Collection[int]) -> list[str]:
+        """Return the statements that keep ProxySQL from sending a write again if its connection breaks; maybe none."""
+        # A rule overrides the variable. Only a final rule for another hostgroup is known not to reach a writer.
+        writers = ", ".join(f"{hostgroup:d}" for hostgroup in sorted(writer_hostgroups))
+        repeats = (
+            f"retries > 0 AND (apply = 0 OR destination_hostgroup IS NULL OR destination_hostgroup IN ({writers}))"
+        )
+        select_rules = f"SELECT rule_id FROM runtime_mysql_query_rules WHERE {repeats}"  # noqa: S608
+        variables, rules = await self._thread.run(lambda: self._read(_SELECT_RETRIES, select_rules))
+        statements: list[str] = []
+        if [value for (value,) in variables] != ["0"]:
+            statements += _END_RETRIES
+        if rules:
+            statements.append(f"UPDATE mysql_query_rules SET retries = 0 WHERE {repeats}")  # noqa: S608
+            statements += "LOAD MYSQL QUERY RULES TO RUNTIME", "SAVE MYSQL QUERY RULES TO DISK"
+        return statements
 
     async def change(self, *statements: str) -> None:
         def send() -> None:

@@ -19,7 +19,7 @@ from primacy.recovery.v1.health_pb2 import PreviewProxysqlResponse
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.health import routers as health
-from services.recovery.integrations.proxysql.admin import END_RETRIES, Admin, AdminRefused, Diagnostics
+from services.recovery.integrations.proxysql.admin import Admin, AdminRefused, Diagnostics
 from services.recovery.integrations.proxysql.reach import Reach
 from services.recovery.integrations.proxysql.rows import (
     SAVE,
@@ -66,6 +66,7 @@ class Proxysql:
         self._error = ""
         self._is_refusing = False
         self._retries_refusal = ""
+        self._end_of_retries: Sequence[str] = ()
         self._reports: Sequence[RouterReport] = ()
 
     def notice(self) -> None:
@@ -197,10 +198,13 @@ class Proxysql:
         2. ProxySQL holds the statement until db2 is promoted, and sends it again. The client sees one success.
         """
         refusal = ""
-        if self._leads() and any(comparison.wanted.may_change for comparison in self._comparisons):
+        clusters = [comparison.wanted for comparison in self._comparisons]
+        writers = {wanted.hostgroups.writer for wanted in clusters if wanted.may_change}
+        if self._leads() and writers:
+            self._end_of_retries = await self._admin.plan_end_of_retries(writers)
             try:
-                if await self._admin.repeats_statements():
-                    await self._admin.change(*END_RETRIES)
+                if self._end_of_retries:
+                    await self._admin.change(*self._end_of_retries)
             except AdminRefused as error:
                 refusal = str(error)
         self._retries_refusal = refusal
@@ -316,7 +320,8 @@ class Proxysql:
             yield health.report_chooses_writers(name, removal)
         if self._retries_refusal:
             evidence = f"{name} may execute a write twice when the primary changes ({self._retries_refusal})"
-            yield health.report_misconfigured(evidence, f"run on its admin interface: {'; '.join(END_RETRIES)}")
+            remedy = f"run on its admin interface: {'; '.join(self._end_of_retries)}"
+            yield health.report_misconfigured(evidence, remedy)
         if diagnostics.destinations and entry.writer not in diagnostics.destinations:
             evidence = f"no user and no query rule of {name} leads to the writer hostgroup {entry.writer}"
             yield health.report_misconfigured(

@@ -306,6 +306,28 @@ async def test_statements_are_not_repeated_even_after_a_restart_with_stock_varia
         await reported(node)
 
 
+async def test_only_query_rules_that_cannot_lead_to_a_writer_keep_their_retries(proxysql: LabProxysql) -> None:
+    rules = [
+        (WRITER, 3, 1),
+        ("NULL", 3, 1),  # The user's default hostgroup applies.
+        (READER, 3, 0),  # A later rule may choose another hostgroup.
+        (READER, 3, 1),
+        (WRITER, "NULL", 1),
+    ]
+    insert = "INSERT INTO mysql_query_rules (active, destination_hostgroup, retries, apply) VALUES (1, {}, {}, {})"
+    proxysql.sql(*(insert.format(*rule) for rule in rules), "LOAD MYSQL QUERY RULES TO RUNTIME")
+
+    def are_corrected(table: str) -> bool:
+        rows = proxysql.sql(f"SELECT COALESCE(retries, 'none') FROM {table} ORDER BY rule_id")
+        return [value for (value,) in rows] == ["0", "0", "0", "3", "none"]
+
+    node = ProxysqlNode(proxysql.endpoint, SERVERS)
+    async with node.running():
+        await eventually(lambda: are_corrected("disk.mysql_query_rules"), within=5)
+        assert are_corrected("runtime_mysql_query_rules")
+        await reported(node)
+
+
 async def test_variables_stay_unless_the_mode_is_act(proxysql: LabProxysql) -> None:
     proxysql.add(WRITER, R2)
     node = ProxysqlNode(proxysql.endpoint, SERVERS, mode=Mode.OBSERVE)
