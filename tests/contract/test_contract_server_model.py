@@ -15,8 +15,8 @@ import pytest
 import pytest_asyncio
 
 from services.recovery.core.model import operations as op
-from services.shared.mysql.dialect import parse_version
 from services.shared.topology.server import Flavor
+from services.shared.topology.version import parse_version
 from tests.contract.server_model.history import (
     HEARTBEAT,
     HOUR,

@@ -171,7 +171,7 @@ class ModelProfiles:
             return None
         accounts = {"app@%": profile.Account()} if model.has_account else {}
         expire_time = None if model.has_valid_certificate else world.time_of(model.start_s)
-        return profile.Profile(server.version_numbers, "", accounts, frozenset({"app"}), True, {}, expire_time)
+        return profile.Profile(server.series, "", accounts, frozenset({"app"}), True, {}, expire_time)
 
     async def read_schema_summary(self, server: Instance) -> SchemaSummary:
         return SchemaSummary("", {}, {}, {})  # The model has no schema.

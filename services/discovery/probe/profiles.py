@@ -40,7 +40,7 @@ class MysqlProfiles:
     async def read(self, server: Instance) -> Profile | str | None:
         def read(connection: MysqlConnection, dialect: Dialect) -> Profile | None:
             rows = connection.query(select_profile(dialect))
-            return parse_profile(rows, server.version_numbers) if rows else None
+            return parse_profile(rows, server.series) if rows else None
 
         connect = partial(MysqlConnection.connect, server.key, self._settings)
         return await asyncio.wrap_future(self._threads.submit(self._read, connect, read))

@@ -45,7 +45,7 @@ from services.discovery.ports import Clock
 from services.discovery.probe_calls import not_understood
 from services.shared.mysql.commit_waits import active, select_blocker, select_disk_activity, select_sessions, wait_cause
 from services.shared.mysql.connect import AnswerPending, ConnectionSettings, MysqlConnection
-from services.shared.mysql.dialect import Dialect, parse_version
+from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import (
     AccessDenied,
     ConnectionLost,
@@ -68,6 +68,7 @@ from services.shared.topology.process import has_restarted
 from services.shared.topology.reading import FailureKind, ReadingGap, SuspicionCause
 from services.shared.topology.server import WaitCause
 from services.shared.topology.value import Value, altered
+from services.shared.topology.version import parse_version
 
 log = logging.getLogger(__name__)
 

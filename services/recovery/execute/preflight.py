@@ -43,7 +43,7 @@ def _refused_logins(work: AnyWork, replica: Instance) -> str:
         missing = missing_plugins(own, primary.auth_plugins())
     return "; ".join(
         f"{plugin.named_accounts} cannot log in there, because {plugin.name} is not active:"
-        f" {plugin_remedy(plugin.name, replica.version_numbers)}"
+        f" {plugin_remedy(plugin.name, replica.series)}"
         for plugin in missing
     )
 

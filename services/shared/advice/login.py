@@ -84,7 +84,7 @@ def missing_tls_remedy(server: Instance) -> str:
     """Return how a server gets TLS in a version that primacy uses."""
     if server.traits.lacks_default_certificate:
         return "set ssl_cert and ssl_key, or run the agent with --allow-option-file; then restart each server"
-    upgrade = "upgrade to MySQL 5.7.28 or later for TLS 1.2, " if server.version_numbers < (8, 0) else ""
+    upgrade = "upgrade to MySQL 5.7.28 or later for TLS 1.2, " if server.is_older_than("5.7.28") else ""
     return f"{upgrade}set ssl_cert and ssl_key, and restart each server"
 
 

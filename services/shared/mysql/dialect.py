@@ -14,12 +14,11 @@ import math
 import re
 from dataclasses import dataclass, field
 from datetime import timedelta
-from functools import lru_cache
 from typing import Final, Self
 
 from services.shared.topology.server import Flavor
+from services.shared.topology.version import parse_version
 
-_NUMBERS: Final = re.compile(r"(\d+)\.(\d+)(?:\.(\d+))?")
 _CHANNEL_OPTIONS: Final = {
     "PUBLIC_KEY_PATH": (8, 0, 4),
     "GET_PUBLIC_KEY": (8, 0, 4),
@@ -41,16 +40,6 @@ MASK: Final = "'***'"
 """Placeholder for a secret in a text that is shown."""
 _ESCAPES: Final = str.maketrans({"'": "''", "\\": "\\\\", "\0": r"\0", "\n": r"\n", "\r": r"\r", "\t": r"\t"})
 _QUOTED: Final = re.compile(r"(?P<keyword>PASSWORD = |IDENTIFIED BY )?(?P<quoted>'(?:[^']|'')*'|`[^`]*`)")
-
-
-@lru_cache(maxsize=256)
-def parse_version(text: str) -> tuple[int, int, int]:
-    """Return the three numbers at the start of a version (`10.11.6-MariaDB-log`, `8.4.2`), or raise `ValueError`."""
-    # Prefix that MariaDB 10 sends in the handshake for compatibility with replication clients.
-    match = _NUMBERS.match(text.removeprefix("5.5.5-"))
-    if match is None:
-        raise ValueError(f"{text!r} is not a server version")
-    return int(match[1]), int(match[2]), int(match[3] or 0)
 
 
 def flavor_of(version: str, version_comment: str) -> Flavor:

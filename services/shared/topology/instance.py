@@ -9,7 +9,6 @@ import enum
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from functools import lru_cache
 from typing import Final
 
 from msgspec import field
@@ -37,6 +36,7 @@ from services.shared.topology.server import (
 from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.traits import TRAITS, Traits
 from services.shared.topology.value import Value
+from services.shared.topology.version import find_release
 
 GAP_IN_LOG: Final = "gap"
 """Ends the `skip_trace` of a MariaDB replica whose binary log lacks a transaction from just before its restart."""
@@ -253,9 +253,15 @@ class Instance(Value, frozen=True):
         return self.address is not None and is_address(host) and host not in self.addresses
 
     @property
-    def version_numbers(self) -> tuple[int, ...]:
-        """The first two parts of the version as numbers; empty if they are not numbers."""
-        return _parse_series(self.version)
+    def series(self) -> tuple[int, ...]:
+        """The first two numbers of the version, such as (8, 4); empty if it is unknown. See also `is_older_than`."""
+        release = find_release(self.version)
+        return () if release is None else release[:2]
+
+    def is_older_than(self, version: str) -> bool:
+        """Return whether the server is known to run an earlier release than `version`, such as "5.7.23" or "8.0"."""
+        own, other = find_release(self.version), find_release(version)
+        return own is not None and other is not None and own < other
 
     @property
     def steady(self) -> bool:
@@ -569,12 +575,6 @@ class Instance(Value, frozen=True):
     def omits_replicated_from_log(self) -> bool:
         """Whether `log_replica_updates` is known to be off, with or without a binary log."""
         return self.log_replica_updates is False
-
-
-@lru_cache(maxsize=256)  # Plans and checks compare the versions of many pairs of servers.
-def _parse_series(version: str) -> tuple[int, ...]:
-    parts = version.split("-", 1)[0].split(".")[:2]
-    return tuple(map(int, parts)) if all(part.isdecimal() and len(part) < 10 for part in parts) else ()
 
 
 def responding(servers: Iterable[Instance]) -> list[Instance]:

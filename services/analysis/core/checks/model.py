@@ -129,7 +129,7 @@ class ClusterReading:
     @cached_property
     def oldest_version(self) -> tuple[int, ...]:
         """The lowest series of any flavor; empty if no version can be parsed."""
-        return min(filter(None, (instance.version_numbers for instance in self.instances)), default=())
+        return min(filter(None, (instance.series for instance in self.instances)), default=())
 
     @cached_property
     def sites(self) -> Sequence[str]:

@@ -97,11 +97,11 @@ def _starts_read_only(subject: Subject) -> bool | None:
 
 def _versions(subject: Subject) -> Verdict:
     """A server cannot replicate from a newer one (MySQL manual, 'Replication Compatibility')."""
-    own = subject.instance.version_numbers
+    own = subject.instance.series
     if not own:
         return Undecided(f"its version {subject.instance.version!r} cannot be parsed")
     others = subject.cluster.instances if subject.cluster.oldest_version < own else ()
-    older = [other for other in others if () < other.version_numbers < own and other.has_flavor_of(subject.instance)]
+    older = [other for other in others if () < other.series < own and other.has_flavor_of(subject.instance)]
     if not older:
         return None
     names = ", ".join(f"{other.key} ({other.version})" for other in older)
@@ -114,11 +114,9 @@ def _versions(subject: Subject) -> Verdict:
 def _supported(subject: Subject) -> Verdict:
     instance = subject.instance
     supported = _SUPPORTED[subject.dialect.flavor]
-    if not instance.version_numbers or instance.version_numbers in supported:
+    if not instance.series or instance.series in supported:
         return None
-    if series := " or ".join(
-        f"{major}.{minor}" for major, minor in supported if (major, minor) > instance.version_numbers
-    ):
+    if series := " or ".join(f"{major}.{minor}" for major, minor in supported if (major, minor) > instance.series):
         return Fault(
             f"it runs {instance.version}",
             remedy=f"upgrade to {series}; until then, test this version with a switchover",
@@ -292,7 +290,7 @@ def _auth_plugins(subject: Subject) -> Verdict:
             (f"the authentication plugin {plugin.name} is not active, but is used by {plugin.named_accounts}")
             for plugin in missing
         ),
-        remedy="; ".join(plugin_remedy(plugin.name, subject.instance.version_numbers) for plugin in missing),
+        remedy="; ".join(plugin_remedy(plugin.name, subject.instance.series) for plugin in missing),
     )
 
 

@@ -56,7 +56,7 @@ def find_comparison_limits(primary: Instance, replica: Instance, *summaries: Sch
         without_code |= {Kind.VIEW, Kind.FOREIGN_KEY} if is_mariadb else {Kind.VIEW}
         subject = "the queries of views and the actions of foreign keys" if is_mariadb else "the queries of views"
         gaps.append(f"{subject} (discovery's account lacks SHOW VIEW ON *.*)")
-    if replica.version_numbers != primary.version_numbers:
+    if replica.series != primary.series:
         hidden |= {Kind.CHECK, Kind.LOADABLE_FUNCTION}
         without_code = set(Kind)
         gaps.append("SQL code, defaults and check constraints (the servers are of different release series)")

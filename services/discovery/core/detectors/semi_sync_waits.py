@@ -8,7 +8,6 @@ from typing import Final
 from services.discovery.core.probes.observe import parse_number, parse_variables
 from services.discovery.core.probes.replica_reports import Rows
 from services.shared.mysql.commit_waits import committed_position
-from services.shared.mysql.dialect import parse_version
 from services.shared.registry.durability import AFTER_SYNC
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
@@ -20,7 +19,7 @@ MAX_PENDING: Final = 100
 A limit is needed because the server's count of waiting sessions can stay too high forever, as after a reset of
 MariaDB's binary log during a wait.
 """
-_FIRST_VERSION_WITH_EXACT_COUNT: Final = (10, 11, 7)
+_FIRST_VERSION_WITH_EXACT_COUNT: Final = "10.11.7"
 """The first MariaDB release whose semi-sync status does not count a killed commit as acknowledged (MDEV-32551)."""
 
 
@@ -84,7 +83,4 @@ def _may_count_out_of_order(server: Instance) -> bool:
     """
     if server.flavor is not Flavor.MARIADB or server.semi_sync.wait_point == AFTER_SYNC:
         return False
-    try:
-        return parse_version(server.version) < _FIRST_VERSION_WITH_EXACT_COUNT
-    except ValueError:
-        return True
+    return not server.series or server.is_older_than(_FIRST_VERSION_WITH_EXACT_COUNT)

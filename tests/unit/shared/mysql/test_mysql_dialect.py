@@ -5,9 +5,10 @@ from datetime import timedelta
 import pytest
 
 from services.shared.mysql.change_source import ChannelConfig, change_source
-from services.shared.mysql.dialect import Dialect, flavor_of, literal, parse_version
+from services.shared.mysql.dialect import Dialect, flavor_of, literal
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
+from services.shared.topology.version import parse_version
 
 MYSQL_8_0_20 = Dialect.for_server(Flavor.MYSQL, "8.0.20")
 MYSQL_8_0_36 = Dialect.for_server(Flavor.MYSQL, "8.0.36-28")

@@ -192,9 +192,9 @@ def test_primary_does_not_replicate() -> None:
 
 def test_version_that_is_no_number_is_unknown() -> None:
     for unknown in ("unknown-1", "8.²", f"{'9' * 5000}.0"):  # Python reads neither as a number.
-        assert Instance(KEY, version=unknown).version_numbers == ()
+        assert Instance(KEY, version=unknown).series == ()
         assert not BinlogPosition(unknown, 4).follows(BinlogPosition(unknown, 4))
-    assert Instance(KEY, version="10.11.14-MariaDB-log").version_numbers == (10, 11)
+    assert Instance(KEY, version="10.11.14-MariaDB-log").series == (10, 11)
 
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, 678000, tzinfo=UTC)

@@ -56,7 +56,7 @@ def _list_refusals(replica: Instance, source: Instance, policy: Policy, promoted
         yield f"{source.key} has no binary log"
     if source.channels_in_use and not source.logs_what_it_replicates and not promoted:
         yield f"{source.key} does not log replicated changes"
-    if not policy.lower_replica_version_allowed and replica.version_numbers < source.version_numbers:
+    if not policy.lower_replica_version_allowed and replica.series < source.series:
         yield f"its version {replica.version} is lower than {source.version} of {source.key}"
     # MIXED is MariaDB's default, so its clusters pass through this state while they restart with ROW.
     logs_any_format = replica.traits.applies_any_format and replica.binlog_format.upper() == "MIXED"
@@ -73,7 +73,7 @@ def _list_refusals(replica: Instance, source: Instance, policy: Policy, promoted
     if not replica.traits.lacks_server_uuid and replica.server_uuid and replica.server_uuid == source.server_uuid:
         yield f"it has the same server UUID as {source.key}"
     # MariaDB connects without TLS then. MySQL 5.7 may offer its replicas versions of TLS that primacy does not use.
-    offers_no_tls = source.has_tls is False and source.version_numbers >= (8, 0)
+    offers_no_tls = source.has_tls is False and source.series >= (8, 0)
     uses_tls = replica.has_tls and any(channel.tls for channel in replica.channels_in_use)
     if offers_no_tls and uses_tls and not source.traits.falls_back_from_tls:
         yield f"its channel requires TLS, and {source.key} has no certificate"

@@ -240,7 +240,7 @@ def _compute_min_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
             not is_same_site(replica.data_center, failed.data_center),
             (behind is None, behind or 0),
             not replica.logs_what_it_replicates,
-            replica.version_numbers,
+            replica.series,
             rank_binlog_format(replica),
             replica_set.has_errant(replica),
             replica.promotion_rule.value,
@@ -325,11 +325,11 @@ def _sort_by_own_cost(choice: Choice) -> list[Instance]:
     """Sort the replicas by the cost of their own settings. Computing every outcome would delay the failover."""
     replica_set = choice.replica_set
     movable = (replica for replica in choice.ordered if replica.key not in replica_set.immovable)
-    versions = sorted(replica.version_numbers for replica in movable)
+    versions = sorted(replica.series for replica in movable)
 
     def cost(replica: Instance) -> _Cost:
         # A replica with an older version than the candidate could not follow it. This estimates `lost_count`.
-        older_count = bisect_left(versions, replica.version_numbers)
+        older_count = bisect_left(versions, replica.series)
         return choice.bounds[replica.key]._replace(
             commits_wait=replica.fails_writes,
             is_alone=not replica.has_binary_log,

@@ -496,7 +496,7 @@ def _why_lost(
         return replica_set.immovable[replica.key]
     source = _without_delay(source) if is_promoted else source
     refusal = why_not_replicate_from(replica, source, replica_set.policy, promoted=is_promoted and replica_set.by_gtid)
-    if replica.version_numbers and not source.version_numbers:
+    if replica.series and not source.series:
         refusal = refusal or "the version there is not known"
     if refusal:
         return f"cannot replicate from {source.key}: {refusal}"

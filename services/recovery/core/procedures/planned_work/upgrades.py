@@ -47,13 +47,13 @@ def require_logins(context: JobContext, server: Instance, outcome: str) -> Inspe
         return None
     if move := inspect_servers(context, [server, primary]):
         return move
-    is_upgraded = primary.version_numbers[:2] < server.version_numbers[:2]
+    is_upgraded = primary.series < server.series
     if is_upgraded and (plugins := _find_missing_plugins(context, server)):
         plugin = plugins[0]
         raise WorkRefused(
             f"{outcome}, because {plugin.named_accounts} cannot log in to {_describe_server(server)}:"
             f" {plugin.name} is not active there. They still can on the primary {_describe_server(primary)}."
-            f" To continue, {plugin_remedy(plugin.name, server.version_numbers)}; then repeat the command"
+            f" To continue, {plugin_remedy(plugin.name, server.series)}; then repeat the command"
         )
     return None
 
@@ -125,12 +125,7 @@ def has_older_release(server: Instance, other: Instance) -> bool:
     Even a patch release can remove options.
     """
     are_read = server.responds and other.responds
-    # An unknown version is parsed as `()`, which must not count as older.
-    return are_read and server.has_flavor_of(other) and () < _parse_release(server) < _parse_release(other)
-
-
-def _parse_release(server: Instance) -> tuple[int, ...]:
-    return tuple(int(part) for part in server.version.partition("-")[0].split(".") if part.isdecimal())
+    return are_read and server.has_flavor_of(other) and server.is_older_than(other.version)
 
 
 def _describe_server(server: Instance) -> str:

@@ -17,7 +17,7 @@ from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import SetSemiSync, TimeCommits, dialect_of
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.procedures.candidates.outcome import why_no_acknowledger
-from services.recovery.core.procedures.safety.durability import STOCK_TIMEOUT, why_unsupported
+from services.recovery.core.procedures.safety.durability import FIRST_SAFE_SEMI_SYNC, STOCK_TIMEOUT, why_unsupported
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.privileges import Task
 from services.shared.topology.instance import Instance, responding
@@ -26,7 +26,6 @@ MAX_COMMIT_WAIT: Final = timedelta(milliseconds=5)
 """The most that the default adds to a commit. With a replica 50 ms away, one hot row takes 17 commits a second."""
 _TRIAL_TIMEOUT: Final = 4 * MAX_COMMIT_WAIT
 """The semi-sync timeout during the trial, and so the longest delay that the trial causes for an application."""
-_FIRST_SAFE_VERSION: Final = (5, 7, 23)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +46,7 @@ def find_obstacle(situation: Situation) -> Obstacle | None:
     situation = situation.with_policy(situation.policy.as_intended())
     primary, replicas = situation.primary, situation.direct_replicas
     for server in situation.servers:
-        if () < server.version_numbers < _FIRST_SAFE_VERSION:  # An unknown version is the empty tuple.
+        if server.is_older_than(FIRST_SAFE_SEMI_SYNC):
             cause = f"{server.key} runs MySQL {server.version}, whose semi-sync can stall for minutes (bug 89370)"
             return Obstacle(cause, by_hand(f"upgrade {server.key}"))
     running = responding(replicas)

@@ -42,6 +42,7 @@ from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.value import altered
 
 FOREVER: Final = timedelta(days=3650)
+FIRST_SAFE_SEMI_SYNC: Final = "5.7.23"
 STOCK_TIMEOUT: Final = timedelta(seconds=10)
 _RECOMMENDATION: Final = (
     f"with a strict durability and `--degrade-after {DEFAULT_DEGRADE_AFTER.seconds}s`, a failover loses nothing and"
@@ -102,15 +103,14 @@ def list_failover_warnings(situation: Situation) -> tuple[str, ...]:
     """
     if situation.policy.durability in (None, Durability.ASYNC):
         return ()
-    untested = tuple(
-        f"{server.key} runs MySQL {server.version}, with which semi-sync is tested only for a pair;"
-        " before 5.7.23, semi-sync can stall for minutes (MySQL bug 89370)"
+    stalls = tuple(
+        f"{server.key} runs MySQL {server.version}; before {FIRST_SAFE_SEMI_SYNC}, semi-sync can stall for minutes"
+        " (MySQL bug 89370)"
         for server in situation.servers
-        # An unknown version is the empty tuple.
-        if () < server.version_numbers < (8, 0)
+        if server.is_older_than(FIRST_SAFE_SEMI_SYNC)
     )
     if not situation.policy.is_strict:
-        return (_RECOMMENDATION,) if len(situation.servers) == 2 and not untested else untested
+        return (_RECOMMENDATION,) if len(situation.servers) == 2 and not stalls else stalls
     situation = level_positions(situation)
     primary, replicas = situation.primary, situation.direct_replicas
     acknowledgers = [str(server.key) for server in replicas if should_acknowledge(situation, primary, server)]
@@ -126,7 +126,7 @@ def list_failover_warnings(situation: Situation) -> tuple[str, ...]:
     ]
     weak_points = find_weaknesses(replace(replica_set, replicas=unconfigured))
     remedy = [_RECOMMENDATION] if any(weakness.kind is WeaknessKind.COMMITS_WAIT for weakness in weak_points) else []
-    return (*untested, *(weakness.text for weakness in weak_points), *remedy)
+    return (*stalls, *(weakness.text for weakness in weak_points), *remedy)
 
 
 def should_acknowledge(situation: Situation, primary: Instance, replica: Instance) -> bool:

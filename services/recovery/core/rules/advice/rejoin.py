@@ -280,9 +280,9 @@ def _list_refusal_remedies(inputs: DecisionInput, server: Instance, primary: Ins
 def _list_upgrade_steps(inputs: DecisionInput, server: Instance) -> list[Upgrade]:
     """Return an upgrade step if the server is too old to replicate from the primary."""
     primary = inputs.cluster.primary.instance if inputs.cluster.primary is not None else None
-    wanted = primary.version_numbers if primary is not None else ()
+    wanted = primary.series if primary is not None else ()
     # An unknown version is the empty tuple, and needs no upgrade step.
-    if inputs.cluster.policy.lower_replica_version_allowed or not () < server.version_numbers < wanted:
+    if inputs.cluster.policy.lower_replica_version_allowed or not () < server.series < wanted:
         return []
     return [Upgrade(server.key, ".".join(map(str, wanted)))]
 

@@ -501,12 +501,12 @@ def test_strict_durability_warns_of_its_worst_case(replicas: list[Instance], war
     assert warning in warnings[0] if warning else not warnings
 
 
-def test_semi_sync_warns_of_mysql_5_7() -> None:
-    servers = snapshot(primary(reading=READ, semi_sync=OFF), live("a", version="5.7.44"))
+def test_semi_sync_warns_of_mysql_5_7_22() -> None:
+    servers = snapshot(primary(reading=READ, semi_sync=OFF), live("a", version="5.7.22"), live("b", version="5.7.23"))
     (warning,) = list_failover_warnings(
         situation_in(cluster_of(policy=Policy(durability=Durability.SEMI_SYNC)), servers)
     )
-    assert warning.startswith("a:3306 runs MySQL 5.7.44")
+    assert warning.startswith("a:3306 runs MySQL 5.7.22")
 
 
 @pytest.mark.parametrize(("last_seen", "chosen"), [(100, key("a")), (110, None)])
