@@ -83,6 +83,7 @@ from services.recovery.controller.rebuild_hook import RebuildHookChecks
 from services.recovery.controller.rewinds import Rewinds
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.hooks import Hooks
+from services.recovery.core.rules.decision.earlier_recoveries import cooldown_of
 from services.recovery.health.events import EventLog
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.integrations.health_metrics import add_health_gauges
@@ -387,7 +388,7 @@ class _Parts:
             self.state.findings,
             self.health.fleet,
             self.health.clusters.values(),
-            lambda cluster_id: self.policies.policy(cluster_id).block_period,
+            lambda cluster_id: cooldown_of(self.policies.policy(cluster_id)),
             utc_now(),
         )
 

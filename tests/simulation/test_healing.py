@@ -208,33 +208,11 @@ def test_stop_by_command_outlasts_an_immediate_restart() -> None:
     run(script, THREE, node_count=1)
 
 
-SIX = "p@dc1 -> r1@dc2 r2@dc3 r3@dc3 r4@dc2 r5@dc1"
-
-
-@pytest.mark.parametrize("flavor", Flavor)
-def test_three_crashes_in_an_hour_get_a_failover_and_the_fourth_does_not(flavor: Flavor) -> None:
+def test_cooldown_blocks_only_a_failover_that_may_lose_writes() -> None:
     async def script(fleet: Fleet) -> None:
-        for _ in range(4):
-            await fail(fleet, fleet.clusters[0].rightful, 30)
-        assert len(recoveries(fleet, RecoveryKind.DEAD_PRIMARY)) == 3
-        assert re.search(r"cooldown blocks another automatic failover for \d+ more minutes\.", status(fleet))
+        for _ in range(2):
+            await fail(fleet, fleet.clusters[0].rightful, 20)
+        assert len(recoveries(fleet, RecoveryKind.DEAD_PRIMARY)) == 1
+        assert re.search(r"blocks an automatic failover that may lose writes for \d+ more minutes", status(fleet))
 
-    run(script, SIX, STRICT, flavor, node_count=1)
-
-
-@pytest.mark.parametrize(("has_ended", "count"), [(True, 2), (False, 1)])
-def test_silent_primary_passes_the_cooldown_only_if_it_was_seen_to_stop(has_ended: bool, count: int) -> None:
-    async def script(fleet: Fleet) -> None:
-        await fail(fleet, fleet.clusters[0].rightful, 15)
-        second = fleet.clusters[0].rightful
-        assert await fleet.workstation.run("setting set recoveries off --reason test")
-        if has_ended:
-            await fail(fleet, second, 2)
-        with fleet.world.cut(second.host):
-            fleet.checker.on_fault()
-            await asyncio.sleep(10)
-            assert await fleet.workstation.run("setting set recoveries on --reason test")
-            await asyncio.sleep(20)
-            assert len(recoveries(fleet, RecoveryKind.DEAD_PRIMARY)) == count
-
-    run(script, "p@dc1 -> r1@dc2 r2@dc3 r3@dc3", STRICT, node_count=1)
+    run(script, "p@dc1 -> r1@dc2 r2@dc3 r3@dc3", node_count=1)

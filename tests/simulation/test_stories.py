@@ -106,8 +106,6 @@ def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing(
             story = re.fullmatch(
                 r"WARNING: \S+: writes work on r\d\.dc\d, but protection is reduced\."
                 r" The former primary p\.dc1 \(site dc1\) does not respond\. When p\.dc1 is back, primacy rejoins it.*"
-                r" Failover cooldown for 60 min: a primary that crashes or shuts down is replaced if no write would be"
-                r" lost; one that stops responding is not\. The cooldown ends early once all servers are healthy\."
                 r" Writes would hang after a failover .*"
                 r" To do: check that p\.dc1:3306 is up and reachable, or restart its mysqld \(keep its data .*"
                 r"Earlier: failed over just now, p\.dc1 -> r\d\.dc\d, ([\d.]+) s without writes,"
@@ -138,8 +136,8 @@ def test_second_failover_names_its_hold_and_the_one_command_that_ends_it() -> No
         await fail(fleet, second, 10)
         assert re.match(
             rf"CRITICAL: \S+: writes FAIL for 1\d s\. The primary {second.host} \(site dc\d\) is down\."
-            r" The former primary p\.dc1 \(site dc1\) is down\. The failover cooldown blocks another automatic failover"
-            r" for 60 more minutes.* To do: .* Earlier: ",
+            r" The former primary p\.dc1 \(site dc1\) is down\. The failover cooldown blocks an automatic failover"
+            r" that may lose writes for 60 more minutes.* To do: .* Earlier: ",
             status(fleet),
         )
         screens = await other_screens(fleet)

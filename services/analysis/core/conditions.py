@@ -28,6 +28,7 @@ from services.shared.replication.readiness import MismatchSeverity, reasons_of, 
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import NO_RESPONSE
 
 ALARM_DELAY: Final = timedelta(seconds=15)
 """How long evidence may be missing without an alarm: a restarted server or service is back within this time."""
@@ -304,7 +305,7 @@ class Conditions:
         self.alarm_time, conditions = None, []
         self._backups.update(view.in_order(), now)
         for claim, proof in _PROOFS.items():
-            excused = {**self._backups.excused, **accepted} if claim is Claim.REPLICATING else accepted
+            excused = self._find_excused(claim, view, accepted)
             causes = [_false(finding, excused, now) for finding in ordered if _contradicted(finding) is claim]
             if _type_of(claim) in alarms:
                 _continue_alarm(causes)
@@ -317,6 +318,17 @@ class Conditions:
             conditions.append(self._dated(claim, condition, now))
         self.current = tuple(conditions)
         return self.current != before
+
+    def _find_excused(
+        self, claim: Claim, view: ClusterView, accepted: Mapping[InstanceKey, str]
+    ) -> Mapping[InstanceKey, str]:
+        """Return the servers whose problems raise no alarm. Stopped writes always do, unless the primary is down."""
+        if claim is Claim.REPLICATING:
+            return {**self._backups.excused, **accepted}
+        primary = view.recorded_primary
+        if claim is Claim.WRITABLE and primary is not None and not _may_be_down(primary):
+            return {key: how for key, how in accepted.items() if key != primary.key}
+        return accepted
 
     def is_due_to_backup(self, finding: Reported) -> bool:
         """Return whether a finding raises no alarm, because a backup explains it."""
@@ -350,6 +362,13 @@ class Conditions:
             cause.type = _type_of(claim)
         condition.transition_time.FromDatetime(self._transitions[claim][1])
         return condition
+
+
+def _may_be_down(server: Instance) -> bool:
+    """Return False if a server responds, even with an error such as "too many connections"."""
+    reading = server.reading
+    is_silent = reading.failure_kind in NO_RESPONSE or reading.may_still_run
+    return reading.has_failed and (is_silent or reading.shutting_down)
 
 
 def _type_of(claim: Claim) -> pb.Condition.Type.ValueType:

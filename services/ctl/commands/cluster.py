@@ -71,10 +71,11 @@ async def pause(
         str, typer.Option("--for", "--duration", metavar="DURATION", help="Default: until `primacy resume`.")
     ] = "",
 ) -> None:
-    """Stop all automatic work in a cluster, to change its roles by hand.
+    """Stop failovers, fences and repairs in a cluster, to change its roles by hand.
 
-    No server is failed over, fenced, reopened or rejoined, unless you request it. Monitoring continues, and the status
-    is a warning. If the pause expires, the recorded roles apply again; only `primacy resume` records your changes.
+    The recorded primary is still kept writable: it is reopened after a restart, and commits without a replica if the
+    policy allows that. The status is a warning. If the pause expires, the recorded roles apply again; only `primacy
+    resume` records your changes.
     """
     span = parse_optional_span(duration)
     await _declare(session, pb.PauseClusterRequest(cluster=cluster, duration=span, owner=requester(), reason=reason))

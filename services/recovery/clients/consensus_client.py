@@ -21,7 +21,7 @@ from primacy.consensus.v1 import (
 )
 
 from services.recovery.core.model.errors import AntiFlapping, DeclarationRefused, RecoveryOpen
-from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery, RecoverySelection
+from services.recovery.core.model.recovery import InterruptedStep, JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.engine.lease import LeaseState
@@ -106,7 +106,7 @@ class ConsensusClient:
             data=_data(recovery),
             block_period=duration_to_proto(block_period),
             steps=[step_record_to_proto(step) for step in steps],
-            automatic=recovery.started_by == AUTOMATIC,
+            automatic=recovery.yields_to_maintenance,
             policy_revision=policy_revision,
             expected_epoch=recovery.expected_epoch,
             expected_version=recovery.expected_version,

@@ -24,7 +24,11 @@ from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.model.steps.configure import record_degradation_step
-from services.recovery.core.procedures.reconcile import must_reconcile_before_copy, plan_reconcile
+from services.recovery.core.procedures.reconcile import (
+    must_reconcile_before_copy,
+    must_reconcile_in_maintenance,
+    plan_reconcile,
+)
 from services.recovery.core.procedures.safety.default_durability import list_needed_tasks, with_default_on_trial
 from services.recovery.core.procedures.safety.degradation import find_replicas_in_service, why_interrupted
 from services.recovery.core.procedures.safety.durability import (
@@ -271,7 +275,10 @@ class DurabilityKeeper:
         # A new group would switch semi-sync on at once. Where this group has done so, commits may wait for a repair.
         searched = self._state.searched_clusters
         is_ours = searched is None or situation.cluster_id in searched or situation.cluster.remembered.strict
-        return is_ours and not self._node.policies.why_not_reconciled(situation.primary)
+        policies, primary = self._node.policies, situation.primary
+        if must_reconcile_in_maintenance(situation):
+            return is_ours and policies.allows_changes(situation.cluster_id, primary.key)
+        return is_ours and not policies.why_not_reconciled(primary)
 
     def _start(self, primary: ClusterRecord, schedule: _Schedule, steps: object) -> bool:
         """Have the control loop correct a cluster's semi-synchronous settings; return whether it has begun.

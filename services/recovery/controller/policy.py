@@ -142,6 +142,7 @@ class Policies:
         Args:
             instance: The server that the step changes; None = none.
             kind: The kind of the recovery; None = the step belongs to no recovery.
+            automatic: The off switch applies to the step.
         """
         if step.kind in HARMLESS or instance is None:
             return ""

@@ -21,7 +21,7 @@ from services.recovery.controller.node import RecoveryNode, await_valid_lease
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.errors import LeaseLost, TooLateToCancel
 from services.recovery.core.model.plan import PlanRefusal
-from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery
+from services.recovery.core.model.recovery import InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.model.steps.catalogue import resolve_handlers
@@ -461,7 +461,7 @@ class RecoveryRunner:
     async def _result_of(self, command: Command) -> StepResult:
         step, recovery = command.step, self.recovery
         forbidden = self.node.policies.forbids(  # Policy may have changed since the plan.
-            step, command.instance, recovery.cluster_id, recovery.kind, automatic=recovery.started_by == AUTOMATIC
+            step, command.instance, recovery.cluster_id, recovery.kind, automatic=recovery.yields_to_maintenance
         )
         if forbidden:
             return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {forbidden}")

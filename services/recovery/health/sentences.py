@@ -56,12 +56,12 @@ class Sentence(enum.Enum):
     IN_LOOKUP = "It waits to re-point {server}, because a DNS lookup seems to hang."
     WAITING = "Automatic recovery is blocked: {reason}."
     HOLD_UNTIL_HEALTHY = (
-        "Failover cooldown until the cluster has been healthy for a minute: a primary that crashes or shuts down is "
-        "replaced if no write would be lost; one that stops responding is not."
+        "Failover cooldown until the cluster has been healthy for a minute: a failed primary is replaced only if no "
+        "write would be lost."
     )
     HOLD_UNTIL_WHOLE = (
-        "Failover cooldown for {span}: a primary that crashes or shuts down is replaced if no write would be lost; "
-        "one that stops responding is not. The cooldown ends early once all servers are healthy."
+        "Failover cooldown for {span}: a failed primary is replaced only if no write would be lost. The cooldown ends "
+        "early once all servers are healthy."
     )
     HOW_TO_OPEN = "`primacy server read-only {primary} off` allows writes again."
     ASYNC_INSTEAD = "With the policy `--durability async`, primacy fails over anyway, and may lose the last writes."

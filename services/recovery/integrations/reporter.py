@@ -22,6 +22,7 @@ from services.recovery.core.model.recovery import JournalRecord, Recovery, deriv
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.model.steps.command import Command, StepResult
 from services.recovery.core.procedures.engine.lease import LeaseGuard
+from services.recovery.core.rules.decision.earlier_recoveries import cooldown_of
 from services.recovery.integrations.notifications.messages import of_recovery
 from services.recovery.integrations.notifications.notifier import Notifier
 from services.recovery.integrations.traces.spans import detection_of, trace_of
@@ -113,7 +114,7 @@ class Reporter:
         self._count(recovery)
         if self._tracing is not None and (trace := trace_of(recovery, detection)) is not None:
             self._tracing.record(*derive_trace_ids(recovery), trace, int(recovery.parent_span_id or "0", 16))
-        notification = of_recovery(recovery, self._policies.policy(recovery.cluster_id).block_period)
+        notification = of_recovery(recovery, cooldown_of(self._policies.policy(recovery.cluster_id)))
         if notification is not None:
             self._notifier.send(notification)
 

@@ -1,4 +1,4 @@
-"""The failover cooldown lets a failover pass that loses nothing after the primary has certainly stopped."""
+"""Earlier failovers do not block a failover that loses nothing."""
 
 from __future__ import annotations
 
@@ -19,9 +19,7 @@ from lab.nodes.suite import Suite
 from lab.supervised import supervised
 from lab.writer import Writer
 from services.shared.registry.policy import Durability
-from tests.integration.suite.test_suite_kinds import blocked_by
-from tests.integration.suite.test_suite_rebuild import FLAVORS, is_healthy, managed, run
-from tests.integration.suite.test_suite_strict_healing import status_has
+from tests.integration.suite.test_suite_rebuild import FLAVORS, is_healthy, managed
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -69,26 +67,18 @@ async def test_hosts_that_go_down_one_after_another_are_each_replaced(flavor: Fl
             fleet.primary.kill()  # Its host stays down.
             second = await successor_of(fleet.primary, suite, fleet, writer)
             await eventually(lambda: would_lose_nothing(suite, second), within=60, message=suite.logs)
-            await eventually(lambda: status_has(suite, "a primary that crashes or shuts down is replaced"), within=30)
-
-            # The host goes silent before a failover can start, as when it takes the leader with it.
-            assert (await run(suite, "setting set recoveries off --reason test")).code == 0
-            second.kill()
-            await eventually(lambda: blocked_by(suite.node(1), pb.BLOCKER_RECOVERIES_DISABLED), within=30)
             second.vanish()
-            await eventually(lambda: status_has(suite, "does not respond"), within=30)
-            assert (await run(suite, "setting set recoveries on --reason test")).code == 0
             third = await successor_of(second, suite, fleet, writer)
         assert not await writer.lost_ids(third)
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-async def test_each_of_three_rebooting_primaries_is_replaced(flavor: Flavor, tmp_path: Path) -> None:
+async def test_each_of_four_rebooting_primaries_is_replaced(flavor: Flavor, tmp_path: Path) -> None:
     async with protected("p -> a b", flavor, tmp_path) as (suite, fleet):
         primary = fleet.primary
         with Writer(list(fleet), first_id=10) as writer:
             await eventually(lambda: writer.count, within=20)
-            for _ in range(3):
+            for _ in range(4):
                 await eventually(partial(would_lose_nothing, suite, primary), within=60, message=suite.logs)
                 await primary.shutdown()
                 former, primary = primary, await successor_of(primary, suite, fleet, writer)

@@ -120,7 +120,7 @@ async def test_obstacles_to_a_failover_show_on_every_node(lab: Lab, tmp_path: Pa
 
             fleet.primary.kill()
             await expect_readiness(suite, "anti-flapping")
-            await eventually(lambda: "anti-flapping blocks" in str(messages), within=60, message=suite.logs)
+            await eventually(lambda: "the cooldown blocks" in str(messages), within=60, message=suite.logs)
 
             messages.clear()
             suite.node(2).kill()

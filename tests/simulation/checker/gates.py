@@ -21,9 +21,6 @@ from tests.simulation.model.session import Account
 
 _HEALING_S: Final = 60.0
 """The hold after a failover can end by itself after this time, if nothing was lost."""
-_AN_HOUR_S: Final = 3600.0
-FAILOVERS_PER_HOUR: Final = 3
-"""Up to this number, a failover passes the hold if the process of the primary has ended, and nothing is lost."""
 _RETRY_S, _MAX_RETRY_S = 5.0, 60.0
 _ENABLED: Final[Mapping[RecoveryKind, Callable[[Policy], bool]]] = {
     RecoveryKind.READ_ONLY_PRIMARY: lambda policy: policy.recover_read_only_primary,
@@ -71,8 +68,6 @@ class Gates:
         self._completes: dict[str, bool] = {}
         """Whether each recovery, at its first operation, had an earlier promotion to complete."""
         self._hands_off_s = 0.0
-        self._down_s: dict[Server, float] = {}
-        """When each server last had no process."""
         self._in_hold: set[str] = set()
         """The IDs of the failovers that began during a hold, and so must lose nothing."""
 
@@ -83,8 +78,6 @@ class Gates:
             is_linked = truth.leader is None or truth.world.is_open(node.host, truth.leader.host)
             truth.watch.update(("no observer", node), not (is_linked and node.runs(Service.ANALYSIS)))
         for member in cluster.members:
-            if not member.running:
-                self._down_s[member] = truth.world.now_s
             if member.runs and truth.reaches(member):
                 self._attempts.pop(member, None)
             if truth.watch.update(("in service", member), self._is_in_service(member)) > REACTION_S:
@@ -132,9 +125,10 @@ class Gates:
 
     def _closed_gate(self, cluster: Cluster, recovery: Recovery) -> str:
         truth, age_s = self._truth, self._truth.age_s(recovery)
-        if switch := truth.orders.why_hands_off(str(recovery.failed), truth.world.now_s - age_s):
-            return f"despite the operator's {switch}"
         server, began_s = truth.world.server_at(recovery.failed), truth.world.now_s - age_s
+        switch = truth.orders.why_hands_off(str(recovery.failed), began_s)
+        if switch and not (server is not None and _keeps_primary_writable(cluster, server, recovery)):
+            return f"despite the operator's {switch}"
         if recovery.kind is RecoveryKind.READ_ONLY_PRIMARY and server and not _is_closed_by_person(server):
             return ""  # primacy undoes its own fence; the policy and the hold are about what a person has done.
         if recovery.kind in _ENABLED and not any(map(_ENABLED[recovery.kind], truth.orders.policies)):
@@ -152,8 +146,7 @@ class Gates:
             return ""
         if self._is_in_hold(cluster, began_s):
             self._in_hold.add(recovery.recovery_id)
-        may_pass = server is not None and self._may_pass_hold(cluster, server, began_s)
-        if hold := self._why_held(cluster, age_s, may_pass=may_pass):
+        if hold := self._why_held(cluster, age_s, may_pass=True):  # `on_promoted` checks that it loses nothing.
             return hold
         if server is not None and self._backs_off(server, began_s):
             return "before the pause after its last attempt has ended"
@@ -181,13 +174,6 @@ class Gates:
     def _is_in_hold(self, cluster: Cluster, time_s: float) -> bool:
         failovers, max_s = self._failovers[cluster], math.inf if self._has_lost.get(cluster) else _HEALING_S
         return bool(failovers) and self._holds(failovers[-1], time_s, max_s)
-
-    def _may_pass_hold(self, cluster: Cluster, primary: Server, time_s: float) -> bool:
-        """Return whether the process of a primary has ended since it last served, and the hour has room for more."""
-        _, served_s = self._served.get(primary, (0, 0.0))
-        has_ended = self._down_s.get(primary, -math.inf) >= min(served_s, time_s - REACTION_S)
-        count = sum(failover.time_s > time_s - _AN_HOUR_S for failover in self._failovers[cluster])
-        return has_ended and count < FAILOVERS_PER_HOUR
 
     def _holds(self, last: _Begun, time_s: float, max_s: float) -> bool:
         """Return whether the hold after a recovery surely lasted until a time."""
@@ -263,3 +249,14 @@ def is_unrequested(recovery: Recovery) -> bool:
 def is_automatic_failover(recovery: Recovery) -> bool:
     """Return whether a recovery replaces a failed primary by itself; the adoption of a promoted server does not."""
     return is_unrequested(recovery) and recovery.kind is RecoveryKind.DEAD_PRIMARY
+
+
+def _keeps_primary_writable(cluster: Cluster, server: Server, recovery: Recovery) -> bool:
+    """Return whether a recovery opens the published primary, ends the wait of its commits, or ends a degradation."""
+    if server is not cluster.published:
+        return False
+    if recovery.kind is RecoveryKind.READ_ONLY_PRIMARY:
+        return not _is_closed_by_person(server)
+    if recovery.kind is RecoveryKind.RECONCILE:
+        return cluster.is_degraded or any(session.waiting is not None for session in server.sessions)
+    return recovery.kind in (RecoveryKind.DEGRADE, RecoveryKind.RESTARTED_PRIMARY)

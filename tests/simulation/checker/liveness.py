@@ -20,7 +20,7 @@ from typing import Final
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from tests.faults.claims import Violation
-from tests.simulation.checker.gates import FAILOVERS_PER_HOUR, is_automatic_failover, is_unrequested, retry_pause_s
+from tests.simulation.checker.gates import is_automatic_failover, is_unrequested, retry_pause_s
 from tests.simulation.checker.limits import Obstacle
 from tests.simulation.checker.orders import Policy
 from tests.simulation.checker.tally import Check
@@ -125,13 +125,9 @@ class Liveness:
         return len(counted) >= min(orders.brakes) or bool(is_cancelled and orders.cancelled_s)
 
     def _passes_hold(self, cluster: Cluster, failed: Server) -> bool:
-        """Return whether the port of a primary refuses the leader, nothing would be lost, and the hour has room."""
+        """Return whether the port of a primary refuses the leader, and nothing would be lost."""
         truth, standing = self._truth, self._standing
-        count = sum(
-            end_s > truth.world.now_s - _AN_HOUR_S and is_unrequested(recovery) and recovery.state.succeeded
-            for recovery, end_s in self._failovers
-        )
-        if standing is None or standing.primary is not failed or count >= FAILOVERS_PER_HOUR or self._may_be_stopped:
+        if standing is None or standing.primary is not failed or self._may_be_stopped:
             return False
         is_refusing = not failed.running and truth.reaches(failed)
         are_read = all(map(self._works, standing.acknowledgers))

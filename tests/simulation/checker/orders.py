@@ -26,6 +26,8 @@ _BRAKE: Final = 10
 _SWITCHES: Final = {
     "server downtime begin": ("downtime", True),
     "server downtime end": ("downtime", False),
+    "cluster downtime begin": ("cluster downtime", True),
+    "cluster downtime end": ("cluster downtime", False),
     "pause": ("pause", True),
     "resume": ("pause", False),
     "drain": ("drain", True),

@@ -72,6 +72,14 @@ class Finding:
             return RecoveryKind.DEAD_CO_PRIMARY
         return RecoveryKind.RECONNECT if self.connection_test_time else RECOVERABLE.get(self.kind)
 
+    @property
+    def keeps_primary_writable(self) -> bool:
+        """Whether its recovery ends a stop of writes that primacy has caused, so that no maintenance mode blocks it.
+
+        A read-only primary that analysis reports has no `procedure`: a person has made it read-only.
+        """
+        return self.procedure in (RecoveryKind.DEGRADE, RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.READ_ONLY_PRIMARY)
+
 
 class BlockerKind(enum.Enum):
     """What blocks a recovery; the names of `recovery.proto`."""

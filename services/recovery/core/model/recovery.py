@@ -231,6 +231,19 @@ class Recovery:
         return is_own_decision and self.counts_as_promotion and self.state.succeeded
 
     @property
+    def yields_to_maintenance(self) -> bool:
+        """Whether a downtime, a pause or the off switch stops this recovery.
+
+        Writes may depend on a reconciliation, so only its start is checked. Of the recoveries of a read-only primary,
+        those that complete primacy's own rollback have no finding of analysis.
+        """
+        if self.started_by != AUTOMATIC:
+            return False
+        if self.kind is RecoveryKind.READ_ONLY_PRIMARY:
+            return bool(self.orchestrator_code)
+        return self.kind not in (RecoveryKind.DEGRADE, RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.RECONCILE)
+
+    @property
     def promotion_time(self) -> datetime | None:
         """When the new primary began to accept writes, or None if no server was promoted."""
         promote = self.last_step(StepKind.PROMOTE)

@@ -64,7 +64,7 @@ from services.recovery.core.procedures.safety.startup_options import (
     plan_file_update,
 )
 from services.shared.mysql.option_file import option_lines
-from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, why_not_in_force
+from services.shared.registry.durability import NO_FALLBACK, are_commits_waiting, may_acknowledge, why_not_in_force
 from services.shared.registry.policy import MIN_LENIENT_TIMEOUT, Durability, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -165,11 +165,18 @@ def must_reconcile_before_copy(situation: Situation, copied_key: InstanceKey) ->
     return any(step.get_operations(SetSemiSync) for step in plan_reconcile(detached_situation).steps)
 
 
+def must_reconcile_in_maintenance(situation: Situation) -> bool:
+    """Return whether a degradation or a wait of commits must end, which no downtime, pause or off switch prevents."""
+    return situation.policy.is_strict and (is_still_degraded(situation) or are_commits_waiting(situation.primary))
+
+
 def _list_goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
     """Yield each server that may be changed, with its goal. A former primary gets its settings when it rejoins."""
     primary, is_enforced = situation.primary, get_enforced_durability(situation) is not None
+    respects_downtimes = not must_reconcile_in_maintenance(situation)
     for server in situation.servers:
-        is_excluded = server.key in situation.cluster.hands_off or (server.downtime and not server.downtime.is_drain)
+        is_left_alone = respects_downtimes and server.downtime is not None and not server.downtime.is_drain
+        is_excluded = server.key in situation.cluster.hands_off or is_left_alone
         has_role = server.key == primary.key or (server.sources and not server.leads)
         if server.responds and has_role and not is_excluded:
             goal = choose_semi_sync(situation, primary, server, direct=primary.key in server.sources)

@@ -126,12 +126,14 @@ def plan_writable(situation: Situation) -> Plan:
     partners = (source.key for source in sources if partner_uuid and source.server_uuid == partner_uuid)
     partner = next(partners, None) if is_after_restart or is_rollback_pending else None
     is_demoted = is_rollback_pending and not primary.may_receive
+    # During a pause, a channel is the work of an operator who is changing the roles.
+    may_be_restored = is_after_restart and not situation.cluster.is_paused(situation.now)
     for source in sources:
         # A source that does not respond may have been promoted by hand. That matters only while this server takes no
         # writes.
         is_harmless = source.key in situation.cluster.replaced or source.responds or primary.writable
         is_restored = (
-            is_after_restart and is_harmless and situation.cluster.is_stray_source(source.key) and partner is None
+            may_be_restored and is_harmless and situation.cluster.is_stray_source(source.key) and partner is None
         )
         if not (is_restored or is_demoted or source.key == partner):
             return refuse_plan(

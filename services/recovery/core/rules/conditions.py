@@ -122,9 +122,7 @@ def _stays_after_restart(primary: Member, inputs: DecisionInput) -> bool:
     if primary.reading is None or primary.reading.allows_anonymous or not primary.has_restarted:
         return False
     policy = inputs.cluster.policy
-    may_reopen = (
-        policy.mode is Mode.ACT and policy.reopen_restarted_primary and not inputs.cluster.is_paused(inputs.now)
-    )
+    may_reopen = policy.mode is Mode.ACT and policy.reopen_restarted_primary
     stays = may_reopen or is_ready(primary, inputs)
     return stays and is_uncontested(primary, inputs) and not is_behind(primary, inputs)
 

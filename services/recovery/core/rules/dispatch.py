@@ -21,9 +21,9 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.safety.durability import find_awaited_servers, has_other_acknowledger
 from services.recovery.core.rules.advice import refusal
-from services.recovery.core.rules.decision.decision import Action, Decision, DecisionInput, Wait
+from services.recovery.core.rules.decision.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.rules.decision.directory import keeps_primary, why_superseded
-from services.recovery.core.rules.decision.earlier_recoveries import may_pass_cooldown
+from services.recovery.core.rules.decision.earlier_recoveries import check_cooldown
 from services.recovery.core.rules.decision.evidence import is_finding_current
 from services.recovery.core.rules.decision.gates import build_blocked_finding, find_first_blocker, select_gates
 from services.shared.registry.policy import Mode
@@ -74,10 +74,10 @@ def dispatch_calls(calls: Iterable[Action | Wait], inputs: DecisionInput, decisi
 
 
 def _with_cooldown_passed(call: Action | Wait, inputs: DecisionInput) -> Action | Wait:
-    """Return a failover as one that passes the cooldown, if it may and its dry run loses nothing; else `call`."""
-    if isinstance(call, Wait) or not call.finding.conclusive:
+    """Return a failover as one that passes the cooldown, if its dry run loses nothing; else `call`."""
+    if isinstance(call, Wait) or call.kind is None or not call.kind.counts_as_promotion:
         return call
-    if not may_pass_cooldown(call.finding, inputs.gate_context(call.finding)):
+    if call.row is Row.FAILOVER_BY_SQL or check_cooldown(call.finding, inputs.gate_context(call.finding)) is None:
         return call
     lossless = replace(call, passes_cooldown=True)
     return lossless if lossless.is_met_by(inputs.plan(lossless)) else call

@@ -16,8 +16,6 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Fi
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.rules.decision.earlier_recoveries import COOLDOWN_EXCEPTION
-from services.recovery.core.rules.decision.healing import MAX_PER_HOUR
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.verdict import (
     find_worst_condition,
@@ -307,10 +305,9 @@ def _outcome(recovery: Recovery, narrative: Narrative) -> Facts:
 
 
 def _next_failover(recovery: Recovery, block_period: timedelta) -> Facts:
-    if recovery.starts_cooldown and recovery.end_time and not recovery.acknowledgement:
+    if block_period and recovery.starts_cooldown and recovery.end_time and not recovery.acknowledgement:
         until, acknowledge = moment(recovery.end_time + block_period), f"primacy acknowledge {recovery.recovery_id}"
-        exception = f"{COOLDOWN_EXCEPTION} (at most {MAX_PER_HOUR} failovers an hour)"
-        yield "At risk", f"anti-flapping blocks the next automatic failover until {until}, {exception}"
+        yield "At risk", f"until {until}, the cooldown blocks an automatic failover that may lose writes"
         yield "Optional", f"check the cluster, then allow the next failover with `{acknowledge} --reason WHY`"
 
 

@@ -129,7 +129,7 @@ def prepend_mode_change(inputs: DecisionInput, server: InstanceKey, advice: Advi
 def advise_opening_gate(inputs: DecisionInput, kind: RecoveryKind, server: InstanceKey) -> Advice:
     """Advise how to open the first gate that blocks an automatic procedure and does not open by itself."""
     context = inputs.gate_context(finding := inputs.build_action(Row.OTHER_FINDING, kind, server, "").finding)
-    if context.registry.recoveries_off is not None:
+    if context.registry.recoveries_off is not None and not finding.keeps_primary_writable:
         return Advice.of(advised.enable_recoveries())
     long_term = (BlockerKind.POLICY, BlockerKind.PAUSED, BlockerKind.DOWNTIME, BlockerKind.LAST_ATTEMPT_FAILED)
     return next((gate.advice for gate in list_closed_gates(finding, context) if gate.blocker in long_term), NO_ADVICE)

@@ -203,8 +203,7 @@ class Wait:
         """Whether a needed failover is blocked by the lack of a candidate, the policy, or a failed last attempt."""
         is_failover = self.action is not None and self.action.kind is not None and self.action.kind.counts_as_promotion
         refusals = BlockerKind.NO_PROMOTION_CANDIDATE, BlockerKind.POLICY, BlockerKind.LAST_ATTEMPT_FAILED
-        is_conclusive = self.action is not None and self.action.finding.conclusive
-        lacks_proof = is_conclusive and self.blocked.blocker is BlockerKind.ANTI_FLAPPING  # With it, it would pass.
+        lacks_proof = self.blocked.blocker is BlockerKind.ANTI_FLAPPING  # With it, the failover passes the cooldown.
         return is_failover and (self.blocked.blocker in refusals or lacks_proof)
 
     @property

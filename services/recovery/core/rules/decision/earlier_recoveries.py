@@ -6,12 +6,12 @@ that Raft replicates, so they survive a change of the leader.
 Only a completed automatic failover starts the cooldown (anti-flapping). A requested failover, a promotion by hand, a
 re-pointed replica or a failed attempt does not.
 
-The cooldown guards against failovers that lose data, or replace a primary that still works. So a failover passes it if
-the failure is conclusive and no acknowledged write is lost, up to `MAX_PER_HOUR` failovers in an hour. Example:
+The cooldown blocks only failovers that may lose an acknowledged write. Any other failover is at most delayed: each
+recent one doubles the time for which a silent primary is waited for. Example, with a failure timeout of 2.5 s:
 
-1. The hosts reboot a minute apart. db1 shuts down, and db2 is promoted.
-2. db2 shuts down, and its port refuses connections. db3 has every acknowledged write, and is promoted at once.
-3. If db2 had only stopped responding, it might still work, and the cooldown would block its failover.
+1. An overloaded network makes db1 silent for 3 s, and db2 is promoted.
+2. The same then happens to db2, which stays the primary, because the timeout is now 5 s.
+3. The host of db2 loses power, and db3 is promoted after 5 s. The next timeout is 10 s.
 
 When a cooldown or a backoff expires, a failover still waits for the next probe, because the primary may have returned
 since its last probe.
@@ -30,26 +30,33 @@ from services.recovery.core.model.operations import StopReplica, Threads, find_s
 from services.recovery.core.model.recovery import PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import STOP_PENDING, RecoveryKind, RecoveryState, StepState
 from services.recovery.core.rules.decision.directory import keeps_primary
-from services.recovery.core.rules.decision.healing import has_reached_hourly_limit
+from services.recovery.core.rules.decision.healing import HEALED_REASON
 from services.recovery.core.rules.decision.notes import UNTIL_ACKNOWLEDGED
 from services.recovery.core.rules.decision.registry_gates import Closed, GateContext
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.durability import are_commits_waiting
 from services.shared.registry.items import moment
-from services.shared.registry.policy import value_text
+from services.shared.registry.policy import LossRule, Policy, value_text
 from services.shared.topology.key import InstanceKey
 
-COOLDOWN_EXCEPTION: Final = "unless the primary has certainly stopped and no write would be lost"
+_MAX_FAILURE_TIMEOUT: Final = timedelta(minutes=1)
 CIRCUIT_BREAKER_RESET: Final = by_hand("review the recent recoveries").then(
     advised.acknowledge_all().that("ends the pause")
 )
 
 
+def cooldown_of(policy: Policy) -> timedelta:
+    """Return for how long a failover blocks those that may lose writes. A policy that allows no loss needs no block."""
+    return timedelta() if policy.loss_rule is LossRule.LOSSLESS else policy.block_period
+
+
 def check_cooldown(finding: Finding, context: GateContext) -> Closed | None:
-    """Block a failover during the cooldown after an automatic failover in this cluster, or to this server."""
-    if not would_promote(finding, context):
+    """Block a failover during the cooldown after an automatic failover in this cluster, or to this server.
+
+    A failover whose dry run loses nothing skips this gate: see `Action.passes_cooldown`.
+    """
+    if not (would_promote(finding, context) and cooldown_of(context.cluster.policy_of(finding.instance))):
         return None
-    exception = "" if _has_reached_hourly_limit(context) else f", {COOLDOWN_EXCEPTION}"
     return _check_block_period(
         finding,
         context,
@@ -57,19 +64,39 @@ def check_cooldown(finding: Finding, context: GateContext) -> Closed | None:
             recovery.starts_cooldown
             and (recovery.cluster_id == finding.cluster_id or recovery.successor == finding.instance)
         ),
-        "the failover cooldown blocks another automatic failover for {remaining}" + exception,
+        "the failover cooldown blocks an automatic failover that may lose writes for {remaining}",
     )
 
 
-def may_pass_cooldown(finding: Finding, context: GateContext) -> bool:
-    """Return whether a cooldown blocks a failover only if that failover may lose an acknowledged write."""
-    is_blocked = check_cooldown(finding, context) is not None
-    return is_blocked and finding.conclusive and not _has_reached_hourly_limit(context)
+def check_longer_timeout(finding: Finding, context: GateContext) -> Closed | None:
+    """Delay the failover of a silent primary after recent failovers. One that refuses connections has surely ended."""
+    failed = context.cluster.snapshot.instances.get(finding.instance)
+    if failed is None or not failed.reading.has_failed or finding.conclusive or not would_promote(finding, context):
+        return None
+    policy = context.cluster.policy_of(finding.instance)
+    count = _count_recent_failovers(finding.cluster_id, policy.block_period, context)
+    alive_time = finding.last_contact_time or failed.reading.last_seen_time
+    if not count or alive_time is None:
+        return None
+    timeout = min(policy.failure_timeout * 2 ** min(count, 6), _MAX_FAILURE_TIMEOUT)
+    until = alive_time + timeout
+    if timeout <= policy.failure_timeout or _get_evidence_time(finding, context) >= until:
+        return None
+    failovers = "a recent failover" if count == 1 else f"{count} recent failovers"
+    reason = f"after {failovers}, primacy waits {value_text(timeout)} for a silent primary"
+    return Closed(BlockerKind.ANTI_FLAPPING, reason, Advice.of(WaitUntil("the failover starts", until)), until)
 
 
-def _has_reached_hourly_limit(context: GateContext) -> bool:
-    ended = ((context.now - record.close_time, record.recovery) for record in context.records if record.close_time)
-    return has_reached_hourly_limit(ended)
+def _count_recent_failovers(cluster_id: str, period: timedelta, context: GateContext) -> int:
+    """Return the number of a cluster's automatic failovers within `period` that no operator has acknowledged."""
+    count = 0
+    for record in context.records:
+        is_recent = record.close_time is not None and context.now - record.close_time < period
+        is_failover = record.recovery.cluster_id == cluster_id and record.recovery.starts_cooldown
+        is_reviewed = record.acknowledgement is not None and record.acknowledgement.reason != HEALED_REASON
+        if is_failover and is_recent and not is_reviewed:
+            count += 1
+    return count
 
 
 def check_repetition(finding: Finding, context: GateContext) -> Closed | None:

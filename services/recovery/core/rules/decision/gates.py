@@ -7,6 +7,9 @@ An operator's request bypasses the gates that only guard against mistakes of aut
 downtime, confirmation by other nodes, the cooldowns, the circuit breaker, the backoff and the detection hooks. A
 request never bypasses the gates that prevent two writable servers: the leader lease, the policy, and one recovery at a
 time. The consensus service checks some gates again when it stores the new recovery.
+
+The maintenance modes (the global switch, a pause and a downtime) stop changes of roles. They do not stop what keeps the
+recorded primary writable: only primacy ends the wait of its commits, and opens it after a restart.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ from services.recovery.core.rules.decision.earlier_recoveries import (
     check_back_off,
     check_circuit_breaker,
     check_cooldown,
+    check_longer_timeout,
     check_repetition,
     check_throttle,
 )
@@ -172,26 +176,28 @@ GATES: Final = (  # The first closed gate is reported.
     Gate("open_recovery", _check_open_recovery, "no recovery of the cluster was running"),
     Gate("observers", check_observers, describe_observers, is_bypassed=True),
     Gate("throttle", check_throttle, "no replication thread was started there recently"),
-    Gate("flapping", check_cooldown, "no promotion within the block period", is_bypassed=True),
+    Gate("flapping", check_cooldown, "no failover cooldown applied", is_bypassed=True),
+    Gate("timeout", check_longer_timeout, "no recent failover required a longer wait", is_bypassed=True),
     Gate("repetition", check_repetition, "not repeated within the block period", is_bypassed=True),
     Gate("brake", check_circuit_breaker, lambda _, context: f"fewer than {context.circuit_breaker}", is_bypassed=True),
     Gate("last_attempt", check_back_off, "no attempt had failed, or the next one was due", is_bypassed=True),
     Gate("hooks", _check_hooks, "no detection hook objected", is_bypassed=True),
     Gate("log", _check_consensus_refusal, "no downtime, setting or policy forbade it"),
 )
-_PASSED_COOLDOWN: Final = Gate(
-    "flapping", lambda *_: None, "the cooldown was passed: the primary had certainly stopped, and no write may be lost"
-)
+_PASSED_COOLDOWN: Final = Gate("flapping", lambda *_: None, "the cooldown was passed, because no write may be lost")
+_MAINTENANCE: Final = ("switch", "pause", "downtime")
 
 
 def select_gates(action: Action) -> list[Gate]:
     """Return the gates that must hold before an action starts.
 
     Confirmation by other nodes, the limit on repetitions and the detection hooks apply only to problems that the
-    analysis service reports. Completing a manual promotion skips the failover cooldown and the circuit breaker.
+    analysis service reports. Completing a manual promotion skips the limits on failovers. The caller has checked the
+    maintenance modes for a reconciliation: see `must_reconcile_in_maintenance`.
     """
     exempt: tuple[str, ...] = () if action.is_reported else ("observers", "repetition", "hooks")
-    exempt += ("flapping", "brake") if action.row is Row.FAILOVER_BY_SQL else ()
+    exempt += ("flapping", "timeout", "brake") if action.row is Row.FAILOVER_BY_SQL else ()
+    exempt += _MAINTENANCE if action.finding.keeps_primary_writable or action.kind is RecoveryKind.RECONCILE else ()
     gates = (gate for gate in GATES if gate.name not in exempt)
     return [_PASSED_COOLDOWN if action.passes_cooldown and gate.name == "flapping" else gate for gate in gates]
 
@@ -204,8 +210,9 @@ def find_first_blocker(finding: Finding, context: GateContext, gates: Sequence[G
 
 
 def list_closed_gates(finding: Finding, context: GateContext) -> list[Closed]:
-    """Return the closed gates of a finding's recovery, except the gates that block all clusters at once."""
-    cluster_gates = (gate for gate in GATES if gate.name not in ("lease", "switch", "brake"))
+    """Return the closed gates of a finding's recovery, except those that block all clusters or only delay it."""
+    exempt = ("lease", "switch", "brake", "timeout", *(_MAINTENANCE if finding.keeps_primary_writable else ()))
+    cluster_gates = (gate for gate in GATES if gate.name not in exempt)
     return [closed for gate in cluster_gates if (closed := gate.check(finding, context)) is not None]
 
 

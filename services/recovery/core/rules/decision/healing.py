@@ -26,7 +26,7 @@ from services.shared.topology.role import Role
 
 HEALTHY_FOR: Final = timedelta(minutes=1)
 MAX_PER_HOUR: Final = 3
-"""With this many automatic failovers in an hour, no cooldown ends early or is passed: they do not solve the problem."""
+"""With this many automatic failovers in an hour, no cooldown ends early: they do not solve the problem."""
 HEALED_REASON: Final = "nothing was lost, every member is back, and the cluster has been healthy for a minute"
 
 
@@ -72,13 +72,13 @@ def find_healable_promotions(
     """
     promotions = [(age, recovery) for age, recovery in ended if recovery.starts_cooldown]
     blocking = [recovery for age, recovery in promotions if age < block_period and recovery.acknowledgement is None]
-    is_harmless = not has_reached_hourly_limit(ended) and all(
+    is_harmless = not _has_reached_hourly_limit(ended) and all(
         has_lost_nothing(recovery, history) for recovery in blocking
     )
     return blocking if is_harmless else []
 
 
-def has_reached_hourly_limit(ended: Iterable[tuple[timedelta, Recovery]]) -> bool:
+def _has_reached_hourly_limit(ended: Iterable[tuple[timedelta, Recovery]]) -> bool:
     """Return whether there were `MAX_PER_HOUR` automatic failovers in the last hour; `ended` has each with its age."""
     return sum(recovery.starts_cooldown and age < timedelta(hours=1) for age, recovery in ended) >= MAX_PER_HOUR
 

@@ -77,8 +77,7 @@ def test_message_about_a_failover_says_what_happened_and_what_to_do() -> None:
         "Done: db2:3306 accepts writes since 2026-12-24 03:00:00 UTC; replicas below it: 0.",
         "Writes: refused for about 0.2 s.",
         "Loss: none.",
-        "At risk: anti-flapping blocks the next automatic failover until 2026-12-24 04:00:01 UTC, unless the primary"
-        " has certainly stopped and no write would be lost (at most 3 failovers an hour).",
+        "At risk: until 2026-12-24 04:00:01 UTC, the cooldown blocks an automatic failover that may lose writes.",
         "Optional: check the cluster, then allow the next failover with"
         " `primacy acknowledge 0b8e4d3a-0000-4000-8000-00000000000a --reason WHY`.",
         "To do: start db1:3306; if it does not rejoin automatically: `primacy server rejoin db1:3306`.",

@@ -1,0 +1,99 @@
+"""Maintenance modes stop changes of roles, and never the writes of a primary that runs."""
+
+import asyncio
+from functools import partial
+
+import pytest
+from primacy.recovery.v1 import health_pb2
+
+from services.recovery.core.model.step import RecoveryKind
+from services.shared.topology.server import Flavor
+from tests.simulation.fleet import Fleet
+from tests.simulation.promises import health_of, is_promising
+from tests.simulation.test_promises import run
+from tests.simulation.test_roles import recoveries, wait
+
+PAIR = "p@dc1 -> r1@dc2"
+STRICT = "--durability strict --degrade-after 5s"
+MODES = {
+    "server": "server downtime begin p.dc1:3306 --for 2h",
+    "cluster": "cluster downtime begin {cluster} --for 2h",
+    "pause": "pause {cluster}",
+    "off": "setting set recoveries off",
+}
+
+
+async def enter(fleet: Fleet, mode: str) -> None:
+    assert await fleet.workstation.run(MODES[mode].format(cluster=fleet.clusters[0].cluster_id) + " --reason test")
+    await asyncio.sleep(1)
+
+
+async def writes_resume(fleet: Fleet, within_s: float) -> bool:
+    cluster, start_s = fleet.clusters[0], fleet.world.now_s
+    fleet.checker.on_fault()
+    return await fleet.world.until(lambda: cluster.routed_s > start_s + 0.01, within_s)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_writes_outlast_a_restart_of_each_server(mode: str) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster = fleet.clusters[0]
+        primary, replica = cluster.members
+        await enter(fleet, mode)
+
+        replica.kill()
+        assert await writes_resume(fleet, 10)
+        assert cluster.is_degraded
+        replica.start()
+        assert await fleet.world.until(lambda: not cluster.is_degraded, 20)
+
+        primary.kill()
+        await wait(fleet, 8)
+        primary.start()
+        assert await writes_resume(fleet, 10)
+        assert not recoveries(fleet, RecoveryKind.DEAD_PRIMARY)
+
+    run(script, PAIR, STRICT, Flavor.MARIADB if mode == "cluster" else Flavor.MYSQL, node_count=1)
+
+
+def test_downtime_accepts_a_stopped_primary_but_not_a_running_one_without_writes() -> None:
+    async def script(fleet: Fleet) -> None:
+        primary = fleet.clusters[0].rightful
+        await enter(fleet, "cluster")
+        primary.kill()
+        await wait(fleet, 20)
+        assert health_of(fleet).verdict == health_pb2.VERDICT_HEALTHY
+
+        primary.start()
+        assert await fleet.world.until(lambda: health_of(fleet).verdict == health_pb2.VERDICT_CRITICAL, 30)
+        assert health_of(fleet).story.now.startswith("writes FAIL")
+
+    run(script, PAIR, f"{STRICT} --no-reopen-restarted-primary", node_count=1)
+
+
+def test_waiting_commits_are_critical_in_a_downtime() -> None:
+    async def script(fleet: Fleet) -> None:
+        await enter(fleet, "cluster")
+        fleet.clusters[0].members[1].kill()
+        fleet.checker.on_fault()
+        assert await fleet.world.until(lambda: health_of(fleet).verdict == health_pb2.VERDICT_CRITICAL, 30)
+
+    run(script, PAIR, "--durability strict", node_count=1)
+
+
+def test_lossless_failovers_are_delayed_by_earlier_ones_and_never_blocked() -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, outages_s = fleet.clusters[0], []
+        for _ in range(4):
+            start_s = fleet.world.now_s
+            with fleet.world.cut(cluster.rightful.host):
+                assert await writes_resume(fleet, 30)
+                outages_s.append(fleet.world.now_s - start_s)
+            assert await fleet.world.until(partial(is_promising, fleet), 50)
+        for outage_s, timeout_s in zip(outages_s, (2.5, 5, 10, 20), strict=True):
+            assert timeout_s - 0.5 < outage_s < timeout_s + 4, outages_s
+
+        cluster.rightful.kill()  # A refused connection needs no timeout.
+        assert await writes_resume(fleet, 3)
+
+    run(script, "p@dc1 -> r1@dc2 r2@dc2", STRICT, node_count=1)
