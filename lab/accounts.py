@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import secrets
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -99,3 +100,11 @@ def rebuild_grants(credentials: Credentials) -> tuple[str, ...]:
     """Return the documented grants with which recovery's account clones MySQL servers and installs the plugin."""
     privileges = required_privileges([Task.CLONE, Task.INSTALL_PLUGINS], Dialect(Flavor.MYSQL, (8, 4, 0)))
     return grant_statements(privileges, f"{credentials.management.user}@%")
+
+
+def statements_of(script: str) -> list[str]:
+    """Return the statements that the `mysql` client would send for a script of `primacy`."""
+    statements: list[str] = []
+    for number, part in enumerate(re.split(r"^DELIMITER ;;?\n", script, flags=re.MULTILINE)):
+        statements += part.split(";;\n" if number % 2 else ";\n")[:-1]
+    return statements

@@ -64,8 +64,8 @@ def accounts_page() -> str:
         "on each server with `sql_log_bin = 0`.",
         "\n`primacy init` also creates two accounts with which the database hosts log in. A former primary replicates",
         "with `primacy_replication`; `--replication-user` names another. A rebuild copies with `primacy_clone`.",
-        "\nWithout `--account-host`, each account exists only for the addresses that need it, and `primacy` gets the",
-        "privileges to add those of new nodes and servers. With it, or by hand, leave these privileges out.",
+        "\nWithout `--account-host`, each account exists only for the addresses that need it. `primacy` adds and drops",
+        "them [through stored procedures](threats.md#the-hosts-of-the-accounts), and can change no other account.",
     ]
     for title, dialect in _SERVERS.items():
         lines += [f"\n## {title}\n", "```", *(_grant(user, "10.%", dialect) for user in _TASKS), "```\n"]

@@ -36,6 +36,7 @@ from typing import Any, Final
 import tomlkit
 
 from lab import Flavor
+from lab.accounts import statements_of
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority
 from lab.nodes.command_line import Done, primacy
@@ -146,9 +147,7 @@ class World(Sites):
 
     def account_statements(self) -> list[str]:
         """Return the statements of the script that `init` has written."""
-        lines = (self._config_file(self.nodes[0].site).parent / "accounts.sql").read_text().splitlines(keepends=True)
-        script = "".join(line for line in lines if not line.startswith("-- "))
-        return [statement for statement in script.split(";\n") if statement.strip()]
+        return statements_of((self._config_file(self.nodes[0].site).parent / "accounts.sql").read_text())
 
     @property
     def witness(self) -> Node | None:

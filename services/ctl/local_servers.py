@@ -17,12 +17,13 @@ import pymysql
 from pymysql.cursors import DictCursor
 
 from services.ctl.failure import CtlError, Exit
-from services.ctl.node_files import MysqlAccount
+from services.ctl.node_files import MysqlAccount, list_procedure_statements
 from services.shared.mysql.account_hosts import admits_host
 from services.shared.mysql.account_sql import completing_statements
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.errors import MysqlError, translated
+from services.shared.mysql.host_procedures import PROCEDURE_COUNT, SELECT_PROCEDURES
 from services.shared.mysql.password_hash import is_password_of
 from services.shared.mysql.privileges import user_condition
 from services.shared.mysql.replication_status import channels_from_rows
@@ -178,6 +179,8 @@ def missing_statements(session: AdminSession, accounts: Sequence[MysqlAccount], 
         MysqlError: The accounts cannot be read.
     """
     statements = []
+    if not session.why_not_primary and len(session.query(SELECT_PROCEDURES)) < PROCEDURE_COUNT:
+        statements += list_procedure_statements(accounts)
     for account in accounts:
         hosts = _hosts_of(session, account)
         if hosts and (account.is_imported or session.why_not_primary):

@@ -29,6 +29,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.program import run_program
 from services.shared.mysql.account_hosts import as_account_hosts
 from services.shared.mysql.account_sql import account_statements, as_script
+from services.shared.mysql.host_procedures import procedure_statements
 from services.shared.mysql.privileges import INSTALLED_READER_TASKS, INSTALLED_TASKS, Task
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, NodeAddress
@@ -102,7 +103,7 @@ class MysqlAccount:
         password_file: As `primacy.toml` names it. The file may not exist yet.
         is_imported: The operator has created the account, so its hosts and privileges stay as they are.
         hosts: The addresses or patterns for which it is created.
-        is_managed: The leader creates it for the addresses of further hosts.
+        is_managed: The leader creates it for the addresses of further hosts, and drops those of removed ones.
     """
 
     prefix: str
@@ -120,19 +121,24 @@ class MysqlAccount:
         return Task.PROBE in self.tasks
 
     def tasks_from(self, host: str) -> Sequence[Task]:
-        """Return its tasks for one host. Only an account for a single address may create accounts."""
+        """Return its tasks for one host. Only an account for a single address may add addresses."""
         admits = self.is_managed and Task.RECOVER in self.tasks and as_account_hosts([host])
         return (*self.tasks, Task.ADMIT_HOSTS) if admits else self.tasks
 
 
-def accounts_script(accounts: Iterable[MysqlAccount]) -> str:
+def accounts_script(accounts: Sequence[MysqlAccount]) -> str:
     """Return the SQL that creates accounts for their hosts."""
-    return as_script(
-        statement
-        for account in accounts
-        for host in account.hosts
-        for statement in account_statements(f"{account.user}@{host}", account.password, account.tasks_from(host))
-    )
+    statements = list_procedure_statements(accounts)
+    for account in accounts:
+        for host in account.hosts:
+            statements += account_statements(f"{account.user}@{host}", account.password, account.tasks_from(host))
+    return as_script(statements)
+
+
+def list_procedure_statements(accounts: Iterable[MysqlAccount]) -> list[str]:
+    """Return the statements with which the leader can keep the addresses of the managed accounts; none without any."""
+    tasks_by_user = {account.user: account.tasks_from("127.0.0.1") for account in accounts if account.is_managed}
+    return procedure_statements(tasks_by_user) if tasks_by_user else []
 
 
 def short_address(address: NodeAddress) -> str:
@@ -309,7 +315,7 @@ class NodeFiles:
             file = self._path(account.password_file)
             if not file.exists() or read_secret(file) != account.password:
                 replace_file(file, f"{account.password}\n".encode(), GROUP_READABLE)
-        script = accounts_script(account for account in accounts if not account.is_imported)
+        script = accounts_script([account for account in accounts if not account.is_imported])
         replace_file(self.accounts_file, script.encode())
         self._write_pending(config)
         if config["consensus"].get("shared_backend"):

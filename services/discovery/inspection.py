@@ -27,12 +27,13 @@ from services.shared.mysql.inspection import (
     LOG_FILTERS,
     ORIGINS,
     PERSISTED,
+    ROLE_GRANTS,
     SELECT_KEYLESS_TABLES,
     VARIABLES,
     queries,
     select_hosts,
-    show_grants,
 )
+from services.shared.mysql.privileges import grants_of, show_grants
 from services.shared.topology.convert import cluster_to_proto, instance_to_proto, schema_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -109,8 +110,8 @@ class Inspector:
             asked[KEYLESS_TABLES] = SELECT_KEYLESS_TABLES
         try:
             answers = await self._queries.ask(instance.key, asked)
-            probes = Account(name=_text(answers.rows.get(ACCOUNT), "account"), grants=_grants(answers.rows.get(GRANTS)))
-            recoveries, gaps = await self._recoveries(instance.key, probes)
+            probes = Account(name=_text(answers.rows.get(ACCOUNT), "account"), grants=_grants(answers))
+            recoveries, gaps = await self._recoveries(instance.key, dialect, probes)
         finally:
             self._queries.forget(instance.key)
         return pb.Inspection(
@@ -130,7 +131,7 @@ class Inspector:
             | gaps,
         )
 
-    async def _recoveries(self, key: InstanceKey, probes: Account) -> tuple[Account, dict[str, str]]:
+    async def _recoveries(self, key: InstanceKey, dialect: Dialect, probes: Account) -> tuple[Account, dict[str, str]]:
         """Return the account of recoveries on a server, and the reason if it could not be read."""
         user = self._recovery_user
         if not user or user == probes.name.rpartition("@")[0]:
@@ -142,8 +143,8 @@ class Inspector:
             problem = "could not be read" if hosts is None else f"has {len(hosts)} entries, not one"
             return Account(name=user), {GRANTS: f"the account {user} of recoveries {problem}"}
         host = str(hosts[0]["host"])
-        answers = await self._queries.ask(key, {GRANTS: show_grants(user, host)})
-        return Account(name=f"{user}@{host}", grants=_grants(answers.rows.get(GRANTS))), _gaps(answers)
+        answers = await self._queries.ask(key, {GRANTS: show_grants(dialect, f"{user}@{host}")})
+        return Account(name=f"{user}@{host}", grants=_grants(answers)), _gaps(answers)
 
 
 def _answers(instance: Instance) -> bool:
@@ -155,9 +156,8 @@ def _text(rows: Rows | None, column: str) -> str:
     return str(rows[0][column]) if rows else ""
 
 
-def _grants(rows: Rows | None) -> tuple[str, ...] | None:
-    """Return the rows of `SHOW GRANTS` without the password hash that MariaDB appends."""
-    return None if rows is None else tuple(str(next(iter(row.values()))).partition(" IDENTIFIED ")[0] for row in rows)
+def _grants(answers: QueryResults) -> list[str] | None:
+    return grants_of((answers.rows[GRANTS], answers.rows.get(ROLE_GRANTS, ()))) if GRANTS in answers.rows else None
 
 
 def _accounts(rows: Rows | None) -> tuple[str, ...] | None:

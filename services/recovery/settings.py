@@ -60,8 +60,8 @@ class RecoverySettings(MysqlAccess):
     """`observe` and `advise`: never change a server, not even on request. `act`: recover automatically and on request,
     if the cluster's policy also allows it. A policy can restrict this setting, never extend it."""
     managed_accounts: Annotated[tuple[str, ...], COMMAS] = ()
-    """Users among those of `[mysql]` that the leader creates for the address of each new node or server. `primacy init`
-    lists those that it creates without `--account-host`."""
+    """Users among those of `[mysql]` that the leader creates for the address of each new node or server, and drops for
+    that of a removed one. `primacy init` lists those that it creates without `--account-host`."""
     apply_timeout: PositiveDuration = DEFAULT_APPLY_TIMEOUT
     """In a failover: longest time without progress while the chosen replica applies its relay log. In a switchover: the
     longest wait in total."""

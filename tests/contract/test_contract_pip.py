@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from lab import Flavor, Lab
+from lab.accounts import statements_of
 from lab.eventually import eventually
 from lab.process import ServerProcess
 from lab.writer import Writer
@@ -41,7 +42,7 @@ async def test_node_is_set_up_started_and_fails_over(program: Path, lab: Lab, tm
 
     _, out, err = await run(*primacy, "init", "--seed", ",".join(fleet.endpoints), *host.options, deadline_s=300)
     assert "`primacy up` starts it" in out, out + err
-    await fleet.primary.execute(*host.config_file.with_name("accounts.sql").read_text().split(";\n")[:-1])
+    await fleet.primary.execute(*statements_of(host.config_file.with_name("accounts.sql").read_text()))
     node = ServerProcess((*primacy, "up"), directory=host.directory)
     try:
         await eventually(lambda: "all services listen" in host.logs(), within=300, message=host.logs)

@@ -49,12 +49,16 @@ async def create(
         accounts = files.accounts()
         for account in accounts:
             read_secret(files.config_file.parent / account.password_file)  # Otherwise it would be a generated one.
-    if not host:
-        if not (accounts := [account for account in accounts if account.is_managed and account.is_for_nodes]):
+    if host:
+        accounts = [replace(account, hosts=host) for account in accounts]
+    else:
+        accounts = [account for account in accounts if account.is_managed]
+        if not any(account.is_for_nodes for account in accounts):
             raise CtlError("give --host: the accounts of this group are for hosts that you have chosen", Exit.USAGE)
         nodes = members(await session.suite.first(GET_STATUS))
-        host = as_account_hosts(addresses_of(node.host for node in nodes))
-    script = accounts_script(replace(account, hosts=host) for account in accounts)
+        addresses = as_account_hosts(addresses_of(node.host for node in nodes))
+        accounts = [replace(account, hosts=addresses if account.is_for_nodes else ()) for account in accounts]
+    script = accounts_script(accounts)
     session.show(lambda: map(line, script.splitlines()), {"sql": script})
 
 
@@ -71,7 +75,7 @@ def set_password(
 ) -> None:
     """Print the SQL that changes the password of an account, for all its hosts.
 
-    Pipe it into `mysql` on the primary of each cluster. To rotate a password, run it once with --retain-current, change
+    Pipe it into `mysql` on the primary of each cluster. To rotate a password, run it with --retain-current, change
     the password file on each node, and run it again without that option.
     """
     if not (password := password_of(user, password_file, "this command needs --password-file")):

@@ -6,6 +6,7 @@ primacy does not try a login: these accounts are often limited to the database h
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -17,8 +18,9 @@ from services.shared.advice.login import ENCRYPT_PASSWORD, UNLOGGED_IF_WAITING
 from services.shared.mysql.account_hosts import LOCAL_HOSTS, admits_host
 from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
 from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.hash_formats import HAS_REFUSED_HASH, HAS_SECOND_HASH
 from services.shared.mysql.password_expiry import seconds_left_sql
-from services.shared.mysql.password_hash import is_password_of
+from services.shared.mysql.password_hash import is_password_of, native_hash
 from services.shared.mysql.privileges import user_condition
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -89,7 +91,7 @@ def build_replication_users_query(dialect: Dialect) -> str:
         " WHERE COMMAND LIKE 'Binlog Dump%' GROUP BY reader) readers ON reader = HEX(u.User)"
         f" WHERE (CAST(Repl_slave_priv AS BINARY) = 'Y' OR {has_role})"
         f" AND CAST(password_expired AS BINARY) = 'N' AND {is_unlocked}"
-        f" AND (LENGTH(plugin) = 0 OR {HAS_ACTIVE_PLUGIN})"
+        f" AND (LENGTH(plugin) = 0 OR {HAS_ACTIVE_PLUGIN}) AND NOT {HAS_REFUSED_HASH}"
     )
 
 
@@ -251,16 +253,27 @@ def _report_changed_password(user: str, source: InstanceKey, *, needs_key: bool)
     )
 
 
-def build_password_hashes_query(dialect: Dialect, user: str) -> str:
-    """Return the statement for `has_other_password`. A secondary password or method counts as an unknown hash."""
-    table, has_second = "mysql.user", "User_attributes LIKE '%additional_password%'" if dialect.divides_super else "0"
-    if dialect.mariadb:
-        table, has_second = "mysql.user JOIN mysql.global_priv USING (User, Host)", "Priv LIKE '%auth_or%'"
-    select = f"SELECT IF({has_second}, '', HEX(authentication_string)) AS hash FROM {table}"  # noqa: S608
-    return f"{select} WHERE {user_condition(user)} LIMIT {_MAX_HOSTS + 1}"
+def build_password_hashes_query(user: str) -> str:
+    """Return the statement for `has_other_password`. A secondary password or method counts as an unknown hash.
+
+    A native hash suffices for a login, and the connection may lack TLS. So only its digest is read.
+    """
+    is_native, is_salted = (
+        f"ASCII(authentication_string) = ASCII('{mark}') AND NOT {HAS_SECOND_HASH}" for mark in "*$"
+    )
+    return (
+        f"SELECT IF({is_native}, SHA2(authentication_string, 256), NULL) AS digest,"  # noqa: S608
+        f" IF({is_salted}, HEX(authentication_string), '') AS hash"
+        f" FROM mysql.user WHERE {user_condition(user)} LIMIT {_MAX_HOSTS + 1}"
+    )
 
 
 def has_other_password(password: str, rows: Sequence[Mapping[str, Any]]) -> bool:
     """Return whether a user exists, and is known to have another password for each of its hosts."""
-    hashes = (bytes.fromhex(row["hash"] or "") for row in rows)
-    return 0 < len(rows) <= _MAX_HOSTS and all(is_password_of(password, stored) is False for stored in hashes)
+
+    def is_other(row: Mapping[str, Any]) -> bool:
+        if row["digest"]:
+            return bool(row["digest"] != hashlib.sha256(native_hash(password).encode()).hexdigest())
+        return is_password_of(password, bytes.fromhex(row["hash"] or "")) is False
+
+    return 0 < len(rows) <= _MAX_HOSTS and all(map(is_other, rows))

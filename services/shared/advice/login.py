@@ -30,7 +30,8 @@ _REMEDIES: Final = {
     (_HOST_BLOCKED,): f"{_UNBLOCK}, which has blocked the node for failed connections; "
     'if it has require_secure_transport, first remove mysql.tls = "off" on the nodes',
     (1130, 1698): "create primacy's account on {server} for the address of the node, with a password",
-    (1820, 1862): "renew the expired password of primacy's account on {server}, with PASSWORD EXPIRE NEVER",
+    (1820, 1862): "renew the expired password of primacy's account on {server}, with PASSWORD EXPIRE NEVER; "
+    "if the server enforces a storage format, use `primacy access accounts set-password`",
     (3118, 3955, 4151): "unlock primacy's account on {server} with ALTER USER … ACCOUNT UNLOCK",
     # MySQL asks an unknown account for a random plugin.
     (2059,): "create primacy's account on {server}, or give it the default authentication plugin",

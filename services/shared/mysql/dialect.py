@@ -33,7 +33,9 @@ _CHANNEL_OPTIONS: Final = {
 }
 """Channel options newer than MySQL 5.7, by name without `SOURCE_`, with the version that introduced them."""
 _GENERATES_KEYS: Final = (8, 0, 32)
-SYSTEM_DATABASE_NAMES: Final = ("mysql", "sys", "information_schema", "performance_schema")
+ACCOUNTS_DATABASE: Final = "primacy_accounts"
+"""Has the procedures that keep the addresses of primacy's accounts."""
+SYSTEM_DATABASE_NAMES: Final = ("mysql", "sys", "information_schema", "performance_schema", ACCOUNTS_DATABASE)
 SYSTEM_DATABASES: Final = str(SYSTEM_DATABASE_NAMES)
 """The databases that do not belong to applications, as the operand of `IN`."""
 MASK: Final = "'***'"

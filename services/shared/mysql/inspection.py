@@ -7,6 +7,7 @@ from typing import Final
 
 from services.shared.mysql.auth_plugins import select_auth_plugins
 from services.shared.mysql.dialect import SYSTEM_DATABASES, Dialect, literal
+from services.shared.mysql.privileges import show_own_grants
 from services.shared.mysql.read_only import exempting_privilege, select_origins
 from services.shared.mysql.settable import SETTABLE
 
@@ -14,6 +15,7 @@ CLUSTERS_AT_ONCE: Final = 8
 """How many clusters preflights read at the same time."""
 
 ACCOUNT: Final = "account"
+ROLE_GRANTS: Final = "role_grants"
 GRANTS: Final = "grants"
 VARIABLES: Final = "variables"
 ORIGINS: Final = "origins"
@@ -77,7 +79,7 @@ def queries(dialect: Dialect) -> Mapping[str, str]:
     asked = {
         VARIABLES: f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({names}) OR Variable_name LIKE 'rpl_semi_sync_%'",
         ACCOUNT: "SELECT CURRENT_USER() AS account",
-        GRANTS: "SHOW GRANTS",
+        **dict(zip((GRANTS, ROLE_GRANTS), show_own_grants(dialect), strict=False)),
         LOG_FILTERS: dialect.show_binary_log_status,
         AUTH_PLUGINS: select_auth_plugins(dialect),
     }
@@ -121,8 +123,3 @@ def select_options(dialect: Dialect) -> str:
 def select_hosts(user: str) -> str:
     """Return the statement that lists the hosts for which a user name has accounts."""
     return f"SELECT Host AS host FROM mysql.user WHERE User = {literal(user)}"  # noqa: S608
-
-
-def show_grants(user: str, host: str) -> str:
-    """Return the statement that shows the privileges of another account."""
-    return f"SHOW GRANTS FOR {literal(user)}@{literal(host)}"

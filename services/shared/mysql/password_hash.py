@@ -6,6 +6,7 @@ logins may lock them.
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import re
 from functools import lru_cache
@@ -14,6 +15,8 @@ from typing import Final
 _NATIVE: Final = re.compile(rb"\*[0-9A-F]{40}")
 _CACHING_SHA2: Final = re.compile(rb"\$A\$(0[01][0-9A-F])\$(.{20})(.{43})", re.DOTALL)
 """Thousands of rounds, salt and digest. More than 31,000 rounds take too long to compare; the default is 5,000."""
+_PBKDF2: Final = re.compile(rb"\$B\$(0[0-9A-F]{2})\$(.{20})(.{88})", re.DOTALL)
+"""The same for the format `PBKDF2_SHA512` of MySQL 9.7, up to 255,000 rounds; the default is 10,000."""
 _ALPHABET: Final = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
 
@@ -27,6 +30,19 @@ def caching_sha2_hash(password: str, salt: str) -> str:
     return f"$A$005${salt}{_sha256_crypt(password.encode(), salt.encode(), 5000).decode()}"
 
 
+def pbkdf2_hash(password: str, salt: str) -> str:
+    """Return what `caching_sha2_hash` does, in the storage format `PBKDF2_SHA512`."""
+    return f"$B$00A${salt}{_pbkdf2(password.encode(), salt.encode(), 10_000).decode()}"
+
+
+def derive_salt(user: str, password: str) -> str:
+    """Return a salt that is the same at each call, so that SQL can recognize the hash of a password.
+
+    It costs many times more than the hash itself, so it is no shortcut for guessing the password.
+    """
+    return hashlib.scrypt(password.encode(), salt=f"primacy {user}".encode(), n=1 << 14, r=8, p=1, dklen=10).hex()
+
+
 @lru_cache(maxsize=4096)
 def is_password_of(password: str, authentication_string: bytes) -> bool | None:
     """Return whether a hash is that of a password; None unless it is a native or a `caching_sha2_password` hash."""
@@ -34,7 +50,13 @@ def is_password_of(password: str, authentication_string: bytes) -> bool | None:
         return native_hash(password).encode() == authentication_string
     if match := _CACHING_SHA2.fullmatch(authentication_string):
         return _sha256_crypt(password.encode(), match[2], 1000 * int(match[1], 16)) == match[3]
+    if match := _PBKDF2.fullmatch(authentication_string):
+        return _pbkdf2(password.encode(), match[2], 1000 * max(1, int(match[1], 16))) == match[3]
     return None
+
+
+def _pbkdf2(secret: bytes, salt: bytes, rounds: int) -> bytes:
+    return base64.b64encode(hashlib.pbkdf2_hmac("sha512", secret, salt, rounds))
 
 
 def _sha256_crypt(secret: bytes, salt: bytes, rounds: int) -> bytes:

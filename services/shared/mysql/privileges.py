@@ -6,15 +6,18 @@ This is the one source for `primacy preflight`, the documentation, the Compose f
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
 from typing import Final
 
-from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.dialect import ACCOUNTS_DATABASE, Dialect, literal
 from services.shared.mysql.dialect import account as quoted_account
 
 INSERT_PLUGIN: Final = "INSERT ON mysql.plugin"
-"""The only privilege that is not global. `INSTALL PLUGIN` needs it, also with `SUPER`."""
+"""`INSTALL PLUGIN` needs it, also with `SUPER`."""
+CALL_PROCEDURES: Final = f"EXECUTE ON {ACCOUNTS_DATABASE}.*"
+"""See `host_procedures.py`."""
+_NOT_GLOBAL: Final = (INSERT_PLUGIN, CALL_PROCEDURES)
 
 
 class Task(Enum):
@@ -36,7 +39,7 @@ class Task(Enum):
     OPEN_MEMORY_TABLES = "keep a restarted replica from logging a TRUNCATE of its `MEMORY` tables"
     REPLICATE = "let a former primary replicate from the new one"
     DONATE = "read the files of a server for a copy"
-    ADMIT_HOSTS = "create primacy's accounts for the addresses of new nodes and servers"
+    ADMIT_HOSTS = "add and drop the addresses of primacy's own accounts"
 
 
 READER_TASKS: Final = (Task.PROBE, Task.LIST_EVENTS)
@@ -54,18 +57,17 @@ INSTALLED_TASKS: Final = (
     Task.RELAX_FLUSHING,
     Task.OPEN_MEMORY_TABLES,
 )
-"""The tasks for which `primacy init` and the documentation grant it privileges. It may also be discovery's account, and
-grants that account its privileges at a new address.
+"""The tasks for which `primacy init` and the documentation grant it privileges. It may also be discovery's account.
 
 `MOVE_EVENTS` and `INJECT_TAGGED` are left out, because their privileges exist only in some series of MySQL. The `GRANT`
 is replicated, and would stop a replica of another series: 8.4 refuses `SET_USER_ID` of 8.0.
 """
 
-_GRANT_OPTION: Final = "GRANT OPTION"
 _GLOBAL: Final = re.compile(r"^GRANT (?P<privileges>.+?) ON \*\.\* TO ", re.IGNORECASE)
 _INSERT_PLUGIN: Final = re.compile(
     r"^GRANT (.+, )?(INSERT|ALL PRIVILEGES)(, .+)? ON (\*\.\*|`mysql`\.(\*|`plugin`)) TO ", re.IGNORECASE
 )
+_CALL_PROCEDURES: Final = re.compile(rf"^GRANT EXECUTE ON `{ACCOUNTS_DATABASE}`\.\* TO ")
 _SYNONYMS: Final = {"REPLICA MONITOR": "SLAVE MONITOR", "REPLICATION REPLICA ADMIN": "REPLICATION SLAVE ADMIN"}
 _PARTS_OF_SUPER: Final = frozenset({
     "REPLICATION_SLAVE_ADMIN", "SYSTEM_VARIABLES_ADMIN", "CONNECTION_ADMIN", "BINLOG_ADMIN",
@@ -88,7 +90,7 @@ def _mysql_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
         Task.EXPORT: ("SELECT", "REPLICATION CLIENT", "REPLICATION SLAVE"),
         Task.INSTALL_PLUGINS: (INSERT_PLUGIN,),
         Task.REPLICATE: ("REPLICATION SLAVE",),
-        Task.ADMIT_HOSTS: ("CREATE USER", _GRANT_OPTION),
+        Task.ADMIT_HOSTS: (CALL_PROCEDURES,),
     }
     if not dialect.divides_super:
         return {**common, Task.RECOVER: ("RELOAD", "SUPER"), Task.PURGE: ("SUPER",)}
@@ -120,8 +122,38 @@ def _mariadb_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
         Task.OPEN_MEMORY_TABLES: ("BINLOG ADMIN",),  # For `sql_log_bin`.
         Task.REPLICATE: ("REPLICATION SLAVE",),
         Task.DONATE: ("RELOAD", "PROCESS", "LOCK TABLES", "BINLOG MONITOR"),
-        Task.ADMIT_HOSTS: ("CREATE USER", "LOCK TABLES", _GRANT_OPTION),  # It can grant only what it has.
+        Task.ADMIT_HOSTS: (CALL_PROCEDURES,),
     }
+
+
+def show_own_grants(dialect: Dialect) -> tuple[str, ...]:
+    """Return the statements for the grants of the session, with those of its active roles; see `grants_of`."""
+    if not dialect.mariadb:
+        return ("SHOW GRANTS",)
+    of_role = "EXECUTE IMMEDIATE IF(CURRENT_ROLE() IS NULL, 'DO 0', 'SHOW GRANTS FOR CURRENT_ROLE')"
+    return _select_global_grants("CURRENT_USER()"), of_role
+
+
+def show_grants(dialect: Dialect, account: str) -> str:
+    """Return the statement for the grants of another account (`user@host`). It names its roles, but not theirs."""
+    if not dialect.mariadb:
+        return f"SHOW GRANTS FOR {quoted_account(account)}"
+    is_holder = f"HEX(CONCAT(User, '@', Host)) = HEX({literal(account)})"
+    roles = f"SELECT CONCAT('GRANT 0x', HEX(Role)) FROM mysql.roles_mapping WHERE {is_holder}"  # noqa: S608
+    return f"{_select_global_grants(literal(account))} UNION ALL {roles}"
+
+
+def _select_global_grants(account_sql: str) -> str:
+    """Return rows as `SHOW GRANTS` does. On MariaDB, that adds the hash of the password, which suffices for a login."""
+    return (
+        "SELECT CONCAT('GRANT ', PRIVILEGE_TYPE, ' ON *.* TO ', GRANTEE) AS statement"  # noqa: S608
+        f" FROM information_schema.USER_PRIVILEGES WHERE HEX(REPLACE(GRANTEE, '''', '')) = HEX({account_sql})"
+    )
+
+
+def grants_of(results: Iterable[Iterable[Mapping[str, object]]]) -> list[str]:
+    """Return the grants in the results of `show_own_grants`."""
+    return [str(grant) for rows in results for row in rows for grant in row.values()]
 
 
 def missing_privileges(grants: Sequence[str], tasks: Iterable[Task], dialect: Dialect) -> tuple[str, ...]:
@@ -129,19 +161,24 @@ def missing_privileges(grants: Sequence[str], tasks: Iterable[Task], dialect: Di
 
     The grants of the session itself include those of its active roles; `SHOW GRANTS FOR` an account does not.
     """
-    matches = filter(None, map(_GLOBAL.match, grants))
-    names = (name.strip().upper() for match in matches for name in match["privileges"].split(","))
-    held = {_SYNONYMS.get(name, name) for name in names}
+    held = list_global_privileges(grants)
     required = required_privileges(tasks, dialect)
     if "ALL PRIVILEGES" in held:
-        held |= set(required) - {_GRANT_OPTION}
-    if any(_GLOBAL.match(grant) and f" WITH {_GRANT_OPTION}" in grant for grant in grants):
-        held.add(_GRANT_OPTION)
+        held |= set(required)
+    if any(map(_CALL_PROCEDURES.match, grants)):
+        held.add(CALL_PROCEDURES)
     if "SUPER" in held and dialect.super_covers_parts:
         held |= _PARTS_OF_SUPER
     if may_install_plugins(grants):
         held.add(INSERT_PLUGIN)
     return tuple(privilege for privilege in required if privilege not in held)
+
+
+def list_global_privileges(grants: Sequence[str]) -> set[str]:
+    """Return the privileges that the rows of `SHOW GRANTS` name for `*.*`."""
+    matches = filter(None, map(_GLOBAL.match, grants))
+    names = (name.strip().upper() for match in matches for name in match["privileges"].split(","))
+    return {_SYNONYMS.get(name, name) for name in names}
 
 
 def may_install_plugins(grants: Sequence[str]) -> bool:
@@ -160,14 +197,13 @@ def user_condition(user: str) -> str:
 
 
 def grant_statement(privileges: Sequence[str], account: str) -> str:
-    """Return the statement that grants global privileges to an account, given as `CURRENT_USER()` returns it."""
-    names = ", ".join(privilege for privilege in privileges if privilege != _GRANT_OPTION) or "USAGE"
-    option = f" WITH {_GRANT_OPTION}" if _GRANT_OPTION in privileges else ""
-    return f"GRANT {names} ON *.* TO {quoted_account(account)}{option}"
+    """Return the statement that grants the global ones of some privileges to an account, such as `CURRENT_USER()`."""
+    names = ", ".join(privilege for privilege in privileges if privilege not in _NOT_GLOBAL)
+    return f"GRANT {names or 'USAGE'} ON *.* TO {quoted_account(account)}"
 
 
 def grant_statements(privileges: Sequence[str], account: str) -> tuple[str, ...]:
     """Return the statements that grant any privileges of `required_privileges`, the global ones first."""
-    on_all = [privilege for privilege in privileges if privilege != INSERT_PLUGIN]
-    on_table = [f"GRANT {INSERT_PLUGIN} TO {quoted_account(account)}"] if INSERT_PLUGIN in privileges else []
-    return (*([grant_statement(on_all, account)] if on_all else []), *on_table)
+    narrow = [f"GRANT {name} TO {quoted_account(account)}" for name in privileges if name in _NOT_GLOBAL]
+    has_global = len(narrow) < len(privileges)
+    return (grant_statement(privileges, account), *narrow) if has_global else tuple(narrow)

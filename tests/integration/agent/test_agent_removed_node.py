@@ -17,6 +17,7 @@ from primacy.recovery.v1 import agent_pb2 as pb
 from primacy.recovery.v1 import agent_pb2_grpc
 
 from lab import Flavor, Lab, LabInstance
+from lab.accounts import statements_of
 from lab.eventually import eventually
 from lab.nodes.agent import Agent, require_capabilities
 from lab.nodes.command_line import primacy
@@ -120,7 +121,7 @@ async def test_agents_refuse_a_removed_node(
     first, second, third = map(hosts.new, ("db-a", "db-b", "db-c"))
     first.configure('mysql = { user = "generated", reader_user = "generated_reader" }\n')  # The lab has the defaults.
     tokens = await first.init(*fleet.endpoints)
-    await p.execute(*first.config_file.with_name("accounts.sql").read_text().split(";\n")[:-1])
+    await p.execute(*statements_of(first.config_file.with_name("accounts.sql").read_text()))
     await second.join(first, tokens[0])
     await third.join(first, tokens[1])
     running, absent = Agent(tmp_path / "running", {}), Agent(tmp_path / "absent", {})

@@ -24,6 +24,7 @@ import pymysql
 import pytest
 
 from lab import Flavor, Fleet, Lab, LabInstance
+from lab.accounts import statements_of
 from lab.eventually import eventually
 from lab.haproxy import HaProxy, RoutedWriter
 from lab.nodes.command_line import primacy
@@ -93,7 +94,7 @@ class Operator:
                 await host.join(self.nodes[0], token, *options)
             case ["primacy", *arguments, "|", "mysql"]:
                 script = await self._command(host, shlex.join(["primacy", *arguments]))
-                await self.primary.execute(*script.split(";\n")[:-1])
+                await self.primary.execute(*statements_of(script))
             case ["primacy", *arguments]:
                 done = await host.run(*arguments)
                 assert done.code == 0, f"{line}: {done}"

@@ -21,6 +21,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from lab import Lab
+from lab.accounts import statements_of
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.forked import ForkedProcess
@@ -86,7 +87,7 @@ async def test_nodes_that_cannot_read_the_servers_do_not_lead(hosts: Hosts, lab:
     first, second, voter = map(hosts.new, ("db-a", "db-b", "db-c"))
     first.configure('mysql = { user = "generated", reader_user = "generated_reader" }\n')
     tokens = await first.init(*fleet.endpoints)
-    await fleet.primary.execute(*first.config_file.with_name("accounts.sql").read_text().split(";\n")[:-1])
+    await fleet.primary.execute(*statements_of(first.config_file.with_name("accounts.sql").read_text()))
     await second.join(first, tokens[0])
     await voter.join(first, tokens[1], "--preference", "0")
 
@@ -121,7 +122,7 @@ async def test_group_replaces_its_first_node_and_fails_over(hosts: Hosts, lab: L
     first, second, third = map(hosts.new, ("db-a", "db-b", "db-c"))
     first.configure('mysql = { user = "generated", reader_user = "generated_reader" }\n')  # The lab has the defaults.
     tokens = await first.init(*fleet.endpoints)
-    await fleet.primary.execute(*first.config_file.with_name("accounts.sql").read_text().split(";\n")[:-1])
+    await fleet.primary.execute(*statements_of(first.config_file.with_name("accounts.sql").read_text()))
     assert await second.join(first, tokens[0]) == ["db-a", "db-b"]
     assert await third.join(second, tokens[1]) == ["db-a", "db-b", "db-c"]
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from lab import Flavor, Lab
+from lab.accounts import statements_of
 from lab.eventually import eventually
 from lab.nodes.backend_group import PASSWORD, BackendSchema
 from lab.nodes.outcome import is_writable, writable
@@ -49,7 +50,7 @@ async def test_one_of_two_nodes_fails_over_but_never_changes_the_backend(hosts: 
 
     tokens = await first.init(primary.endpoint)
     for server in (primary, backend):
-        await server.execute(*first.config_file.with_name("accounts.sql").read_text().split(";\n")[:-1])
+        await server.execute(*statements_of(first.config_file.with_name("accounts.sql").read_text()))
     assert await second.join(first, tokens[0]) == ["db-a", "db-b"]
     await prints(second, f"shared backend {backend.endpoint}/{schema.name}", "node", "status")
     await prints(second, "shared_backend", "node", "config", "show")

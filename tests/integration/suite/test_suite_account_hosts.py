@@ -8,6 +8,7 @@ import pymysql
 import pytest
 
 from lab import Account, Flavor
+from lab.eventually import eventually
 from lab.sites import ASYNCHRONOUS, CLUSTER, Environment, Layout, OptionFile, install_world
 from lab.sites.server import connect
 from lab.topology import InstanceSpec
@@ -24,7 +25,7 @@ async def hosts_of(server, user):
     "flavor",
     [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)],
 )
-async def test_accounts_admit_only_nodes_and_servers_and_follow_new_ones(flavor):
+async def test_accounts_admit_only_nodes_and_servers_and_follow_new_and_removed_ones(flavor):
     # The lab opens its primary by SQL. Without an agent, a strict MariaDB cluster warns that it may start writable.
     policy = ASYNCHRONOUS if flavor is Flavor.MARIADB else ""
     layout = Layout(
@@ -70,3 +71,16 @@ async def test_accounts_admit_only_nodes_and_servers_and_follow_new_ones(flavor)
 
         script = (await world.command_on(world.nodes[1], "access accounts create")).out
         assert [address for address in nodes if f"''primacy''@''{address}''" not in script] == []
+
+        await second.sql("CREATE USER primacy@'10.9.9.9'")  # An operator's own address stays.
+        await world.require("node transfer dc1")
+        await world.require(f"retire {added}")
+        await world.require("node remove dc2 --force")
+
+        async def has_dropped_them():
+            assert await hosts_of(second, "primacy") == {world.nodes[0].host.address, "10.9.9.9"}
+            assert await hosts_of(second, "primacy_reader") == {world.nodes[0].host.address}
+            assert await hosts_of(second, "primacy_clone") == servers - {added.host.address}
+            return True
+
+        await eventually(has_dropped_them, within=30)

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from services.discovery.core.probes.replica_reports import Rows
 from services.shared.mysql.dialect import SYSTEM_DATABASES, Dialect
-from services.shared.mysql.privileges import Task, missing_privileges
+from services.shared.mysql.privileges import Task, grants_of, missing_privileges, show_own_grants
 
 _BUCKET_COUNT: Final = 64
 _TABLE_ID: Final = "CRC32(CONCAT(TABLE_SCHEMA, '.', TABLE_NAME))"
@@ -283,7 +283,7 @@ def _select_position(dialect: Dialect) -> str:
 
 @lru_cache(maxsize=16)
 def select_summary(dialect: Dialect) -> tuple[str, ...]:
-    """Return the statements that read the grants, the GTID position and the schema checksums, for `parse_summary`."""
+    """Return the statements that read the GTID position, the schema checksums and the grants, for `parse_summary`."""
 
     def select(query: _ObjectQuery) -> str:
         name = _concat_sql(query.database, query.name, separator=".")
@@ -293,10 +293,10 @@ def select_summary(dialect: Dialect) -> tuple[str, ...]:
             f" SUM(CRC32(CRC32({row}))) AS crc, MIN({name}) AS example {query.rows} GROUP BY 1, 2"
         )
 
-    return "SHOW GRANTS", _select_position(dialect), " UNION ALL ".join(map(select, _list_queries(dialect)))
+    return _select_position(dialect), " UNION ALL ".join(map(select, _list_queries(dialect))), *show_own_grants(dialect)
 
 
-def parse_summary(dialect: Dialect, grant_rows: Rows, position_rows: Rows, checksum_rows: Rows) -> SchemaSummary:
+def parse_summary(dialect: Dialect, position_rows: Rows, checksum_rows: Rows, *grant_rows: Rows) -> SchemaSummary:
     """Parse a server's schema checksums, GTID position and missing privileges from the rows of `select_summary`.
 
     Malformed rows raise `LookupError`, `TypeError` or `ValueError`.
@@ -306,8 +306,7 @@ def parse_summary(dialect: Dialect, grant_rows: Rows, position_rows: Rows, check
         checksums[int(group["bucket"])] += int(group["crc"])
         row_counts[int(group["bucket"])] += int(group["n"])
     definers = {str(group["account"]): str(group["example"]) for group in checksum_rows if group["account"]}
-    statements = [str(*row.values()) for row in grant_rows]
-    missing = missing_privileges(statements, [Task.PROBE, Task.LIST_EVENTS, Task.COMPARE_SCHEMA], dialect)
+    missing = missing_privileges(grants_of(grant_rows), [Task.PROBE, Task.LIST_EVENTS, Task.COMPARE_SCHEMA], dialect)
     return SchemaSummary(_parse_gtid_set(position_rows), checksums, row_counts, definers, frozenset(missing))
 
 

@@ -54,8 +54,10 @@ from services.shared.mysql.privileges import (
     Task,
     grant_statement,
     grant_statements,
+    grants_of,
     may_install_plugins,
     missing_privileges,
+    show_own_grants,
 )
 from services.shared.registry.policy import Mode, Policy
 from services.shared.runtime.clock import until_tick_s, utc_now
@@ -73,6 +75,7 @@ _LATE_S: Final = 0.05
 """A login that starts later than this shows that processor time is short, and puts off the next ones."""
 _THREADS: Final = 4
 _TICK_S: Final = 0.5
+_ACCOUNT: Final = "SELECT CURRENT_USER() AS account"
 _SCHEDULER: Final = "SELECT @@GLOBAL.event_scheduler AS state"
 _TIMEOUT: Final = timedelta(seconds=5)
 _TASKS: Final[tuple[Task, ...]] = (Task.PROBE, Task.RECOVER, Task.FENCE)
@@ -315,7 +318,7 @@ class LoginChecks:
         """Compare a configured password with the primary. Open connections hide a wrong one until the next login."""
         if account is None or account.file is None or not server.leads:
             return None
-        (rows,) = session.query(build_password_hashes_query(session.dialect, account.user), within=_TIMEOUT)
+        (rows,) = session.query(build_password_hashes_query(account.user), within=_TIMEOUT)
         if not has_other_password(account.password, rows):
             return None
         return report_wrong_password(self._node.name, server.key, account.user, account.file)
@@ -325,9 +328,8 @@ class LoginChecks:
         credentials = self._settings.credentials
         try:
             with session:
-                rows, (login,) = session.query("SHOW GRANTS", "SELECT CURRENT_USER() AS account", within=_TIMEOUT)
-                account = str(login["account"])
-                grants = [str(grant) for row in rows for grant in row.values()]
+                (login,), *shown = session.query(_ACCOUNT, *show_own_grants(session.dialect), within=_TIMEOUT)
+                account, grants = str(login["account"]), grants_of(shown)
                 # The default durability leaves single servers and groups alone, which need no further privilege.
                 is_strict = policy.is_strict or (policy.awaits_default and bool(server.sources))
                 tasks = (*_TASKS, Task.PERSIST) if is_strict else _TASKS  # Else MySQL would start writable.

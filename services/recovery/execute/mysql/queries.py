@@ -51,7 +51,7 @@ from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.inspection import select_options
 from services.shared.mysql.own_writes import continued_write_time, is_harmless
-from services.shared.mysql.privileges import Task, may_install_plugins
+from services.shared.mysql.privileges import Task, grants_of, may_install_plugins, show_own_grants
 from services.shared.mysql.process import process_of, select_process
 from services.shared.mysql.read_only import (
     BINDS_ADMINISTRATORS,
@@ -972,7 +972,7 @@ def _why_no_plugins(session: SqlSession, grants: Sequence[str], plugins: Set[str
 
 
 def _grants(session: SqlSession) -> list[str]:
-    return [str(grant) for row in session.query("SHOW GRANTS")[0] for grant in row.values()]
+    return grants_of(session.query(*show_own_grants(session.dialect)))
 
 
 def _current_user(session: SqlSession) -> str:

@@ -25,7 +25,7 @@ from services.recovery.ports import ComparisonFailed, ComparisonWaits
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import AccessDenied, MysqlError, PrivilegeMissing, StatementFailed
-from services.shared.mysql.privileges import Task, missing_privileges
+from services.shared.mysql.privileges import Task, grants_of, missing_privileges, show_own_grants
 from services.shared.mysql.results import Row
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ReplicationFilters
@@ -280,7 +280,7 @@ class MysqlComparer:
     async def tables(self, instance: Instance, go_on: Callable[[], None]) -> Mapping[Table, int]:
         server = self._server(instance, go_on)
         try:
-            grants = [str(*row.values()) for row in await server.rows("SHOW GRANTS")]
+            grants = grants_of([await server.rows(show) for show in show_own_grants(server.dialect)])
             is_revoked = any(grant.startswith("REVOKE SELECT") for grant in grants)
             if is_revoked or "SELECT" in missing_privileges(grants, [Task.PROBE], server.dialect):
                 # The server would not list the tables that the account may not read.

@@ -87,11 +87,10 @@ def test_plugins_need_insert_on_their_table_at_any_level(grant: str, allows: boo
 @pytest.mark.parametrize(
     ("grant", "missing"),
     [
-        ("GRANT CREATE USER ON *.* TO `primacy`@`10.1.0.1` WITH GRANT OPTION", ()),
-        ("GRANT CREATE USER ON *.* TO `primacy`@`10.1.0.1`", ("GRANT OPTION",)),
-        ("GRANT ALL PRIVILEGES ON *.* TO `primacy`@`%`", ("GRANT OPTION",)),
-        ("GRANT SELECT ON `shop`.* TO `primacy`@`%` WITH GRANT OPTION", ("CREATE USER", "GRANT OPTION")),
+        ("GRANT EXECUTE ON `primacy_accounts`.* TO `primacy`@`10.1.0.1`", ()),
+        ("GRANT CREATE USER ON *.* TO `primacy`@`10.1.0.1` WITH GRANT OPTION", ("EXECUTE ON primacy_accounts.*",)),
+        ("GRANT EXECUTE ON `shop`.* TO `primacy`@`%`", ("EXECUTE ON primacy_accounts.*",)),
     ],
 )
-def test_admitting_hosts_needs_the_global_grant_option(grant, missing):
+def test_admitting_hosts_needs_only_its_procedures(grant, missing):
     assert missing_privileges([grant], [Task.ADMIT_HOSTS], Dialect.of_session("8.4.2")) == missing
