@@ -106,6 +106,10 @@ class Agent:
             outputs.append(await self._run("services.agent.install_options", str(port)))
         return "\n".join(outputs).strip()
 
+    async def before_stop(self, pid: int) -> str:
+        """Run what the drop-in runs before a server is stopped, and return its output."""
+        return await self._run("services.agent.hand_over", str(pid))
+
     async def remove_package(self) -> str:
         """Kill it, run what the removal of the package runs, and return the output."""
         self.kill()

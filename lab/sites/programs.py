@@ -15,6 +15,7 @@ from lab.stores import find_program
 
 _PACKAGES: Final = {
     "ip": ("iproute2", "bin/ip"),
+    "nft": ("nftables", "sbin/nft"),
     "mke2fs": ("e2fsprogs", "sbin/mke2fs"),
     "fsfreeze": ("util-linux", "sbin/fsfreeze"),
 }
@@ -29,8 +30,9 @@ def program(name: str) -> tuple[str, ...]:
     return loaded(find_program(PackageSource(package, "bookworm", (package,), "")), Path(path))
 
 
-def run(*command: str | Path, script: str = "") -> None:
-    """Run a short command with `script` as its input; raise `LabError` with its message if it fails."""
+def run(*command: str | Path, script: str = "") -> str:
+    """Run a short command with `script` as its input, and return its output; raise `LabError` if it fails."""
     result = subprocess.run(command, input=script, capture_output=True, text=True, timeout=60, check=False)
     if result.returncode != 0:
         raise LabError(f"{' '.join(map(str, command))}: {result.stderr.strip()}")
+    return result.stdout

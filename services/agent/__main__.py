@@ -1,10 +1,11 @@
-"""`python -m services.agent`: reads `agent.toml`, and serves until a signal ends it. It has nothing to clean up."""
+"""`python -m services.agent`: reads `agent.toml`, and serves until a signal ends it."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import os
+import signal
 import socket
 import sys
 from pathlib import Path
@@ -20,7 +21,16 @@ log = logging.getLogger(__name__)
 
 async def serve(settings: AgentSettings, memory: Memory) -> None:
     log.info("agent.serving", extra={"ports": [server.port for server in settings.servers]})
-    await Agent(settings, memory).run()
+    agent = Agent(settings, memory)
+
+    def stop() -> None:
+        """End by the signal itself: a thread that waits for a frozen disk would delay a normal exit."""
+        agent.discard_held_replies()
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGTERM)
+
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop)
+    await agent.run()
 
 
 def main() -> int:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from primacy.recovery.v1 import agent_pb2 as pb
 from primacy.recovery.v1.health_pb2 import AgentReport
@@ -19,6 +21,8 @@ from services.shared.runtime.private_files import replace_file
 
 log = logging.getLogger(__name__)
 
+_FROM_ANY_NODE: Final = ("read_tail", "release_hold")
+
 
 class Agent:
     """Create it in the event loop."""
@@ -27,7 +31,7 @@ class Agent:
         self._settings = settings
         self._memory = memory
         self._nodes = nodes = Nodes(settings, memory, self._reports, self._receive)
-        self._servers = {server.port: Server(server, settings, memory, nodes.report) for server in settings.servers}
+        self._servers = {server.port: Server(server, settings, memory, nodes) for server in settings.servers}
         self._tasks = asyncio.TaskGroup()
 
     async def run(self) -> None:
@@ -38,12 +42,21 @@ class Agent:
                 self._tasks.create_task(server.run())
             await self._nodes.run()
 
+    def discard_held_replies(self) -> None:
+        """Prepare the end of the process. A hold expires after it, and would then deliver what it has held."""
+        for server in self._servers.values():
+            with suppress(OSError):
+                server.self_fence.discard()
+
     def _reports(self) -> dict[int, AgentReport]:
         return {port: server.report() for port, server in self._servers.items()}
 
     def _receive(self, response: pb.ConnectResponse, outbox: Outbox) -> None:
         facts = self._memory.facts
         is_current = not self._nodes.why_outdated(response)
+        for port, order in response.self_fences.items():  # First, because a reset needs the virtual IP of its socket.
+            if is_current and port in self._servers:
+                self._servers[port].self_fence.obey(order)
         for port, assignment in response.assignments.items():
             if port in self._servers and assignment.epoch >= facts.epochs.get(assignment.cluster_id, 0):
                 facts.epochs[assignment.cluster_id] = assignment.epoch
@@ -61,7 +74,7 @@ class Agent:
     async def _execute(self, response: pb.ConnectResponse, outbox: Outbox) -> None:
         action = response.action
         is_poll = action.HasField("copy") and not action.copy.HasField("kind")
-        needs_token = not (is_poll or action.copy.HasField("end") or action.HasField("read_tail"))
+        needs_token = not (is_poll or action.copy.HasField("end") or action.WhichOneof("kind") in _FROM_ANY_NODE)
         await self._memory.saved()
         try:
             if needs_token and (problem := self._nodes.why_outdated(response)):
@@ -89,6 +102,12 @@ class Agent:
                 return await server.fence(action.fence, self._nodes.addresses)
             case "open_gate":
                 server.set_port_rule(pb.Assignment.GATE_OPEN, self._nodes.addresses)
+                return pb.AgentResult()
+            case "disconnect_clients":
+                server.self_fence.disconnect_clients()
+                return pb.AgentResult()
+            case "release_hold":
+                server.self_fence.release()
                 return pb.AgentResult()
             case "serve_log":
                 return await server.serve_log(action.serve_log)

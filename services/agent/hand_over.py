@@ -2,6 +2,9 @@
 
 systemd runs it as the `ExecStop` of the server, with its main process. It uses only the agent's files, so the agent
 need not run. Whatever happens, it ends within a limit, and the shutdown continues.
+
+A normal shutdown acknowledges the commits that wait for a replica. So the clients of a primary are disconnected last,
+which matters if there was no switchover.
 """
 
 from __future__ import annotations
@@ -17,8 +20,10 @@ import grpc
 from primacy.recovery.v1 import agent_pb2 as pb
 from primacy.recovery.v1 import agent_pb2_grpc
 
+from services.agent.firewall import Firewall
 from services.agent.memory import Memory
-from services.agent.nodes import nodes_for_drop_in
+from services.agent.nodes import Nodes, nodes_for_drop_in
+from services.agent.self_fence import clients_of
 from services.agent.settings import AgentSettings, read_settings, settings_file
 
 _LIMIT_S: Final = 30.0
@@ -26,9 +31,25 @@ _LIMIT_S: Final = 30.0
 _NO_LEADER_S: Final = 5.0
 """Longer than an election. Without a leader there is no switchover, so the shutdown should not wait for one."""
 _AGAIN_S: Final = 0.2
+_UNTIL_CLOSED_NS: Final = 3 * 10**9
+"""How long clients cannot connect again. The server closes its port at the start of its shutdown."""
 
 
 async def hand_over(settings: AgentSettings, memory: Memory, port: int) -> str:
+    """Prepare the shutdown of a server, and return the outcome as a sentence."""
+    async with nodes_for_drop_in(settings, memory) as nodes:
+        outcome = await _request_switchover(nodes, port)
+        if (stored := memory.facts.self_fences.get(port)) is not None:
+            clients = clients_of(port, stored.plan, nodes)
+            try:
+                clients.hold(Firewall(port), _UNTIL_CLOSED_NS, "stop")
+                clients.disconnect()
+            except OSError as error:
+                outcome += f"; its clients were not disconnected: {error.strerror}"
+    return outcome
+
+
+async def _request_switchover(nodes: Nodes, port: int) -> str:
     """Ask all nodes until the leader reports an outcome; return it as a sentence."""
     request = pb.HandOverRequest(port=port, request_id=str(uuid.uuid4()))
     loop = asyncio.get_running_loop()
@@ -49,11 +70,7 @@ async def hand_over(settings: AgentSettings, memory: Memory, port: int) -> str:
                 await asyncio.sleep(_AGAIN_S)
 
     try:
-        async with (
-            nodes_for_drop_in(settings, memory) as nodes,
-            asyncio.timeout(_NO_LEADER_S) as limit,
-            asyncio.TaskGroup() as tasks,
-        ):
+        async with asyncio.timeout(_NO_LEADER_S) as limit, asyncio.TaskGroup() as tasks:
             askers = [tasks.create_task(ask(endpoint, limit)) for endpoint in sorted(nodes.endpoints)]
             await asyncio.wait([outcome])
             for asker in askers:

@@ -9,6 +9,7 @@ from typing import Final, NoReturn
 
 import msgspec
 
+from services.agent.isolation import Hold, Plan
 from services.agent.process import Process
 from services.agent.settings import JOIN_FILE
 from services.shared.runtime.private_files import replace_file
@@ -18,6 +19,13 @@ log = logging.getLogger(__name__)
 _STALLED_S: Final = 0.3
 """Longest wait for the file: a fence is also needed when the host's disk is frozen."""
 _RETRY_S: Final = 5.0
+
+
+class StoredFence(msgspec.Struct, frozen=True):
+    """The self-fence of a primary. A hold outlasts an upgrade or a crash of the agent."""
+
+    plan: Plan
+    hold: Hold
 
 
 class Facts(msgspec.Struct):
@@ -31,6 +39,7 @@ class Facts(msgspec.Struct):
         replaced_nodes: The recovery services in `agent.toml` that are no longer called, because `nodes` replaces them.
         trust: The keys that the last leader accepts and refuses: a serialized `TrustState`.
         join_id: Identifies the `primacy agent join` since which the facts about the group were learned.
+        self_fences: By port.
     """
 
     fencing_token: int = 0
@@ -40,6 +49,7 @@ class Facts(msgspec.Struct):
     replaced_nodes: tuple[str, ...] = ()
     trust: bytes = b""
     join_id: str = ""
+    self_fences: dict[int, StoredFence] = {}
 
 
 class Memory:

@@ -103,6 +103,15 @@ class Nodes:
     def addresses(self) -> set[IPv4Address | IPv6Address]:
         return {address for addresses in self._addresses.values() for address in addresses}
 
+    @property
+    def addresses_by_node(self) -> list[frozenset[str]]:
+        endpoints = self._memory.facts.nodes or self.endpoints
+        return [frozenset(map(str, self._addresses.get(endpoint, ()))) for endpoint in endpoints]
+
+    @property
+    def ports(self) -> set[int]:
+        return {int(endpoint.rpartition(":")[2]) for endpoint in self.endpoints}
+
     async def run(self) -> None:
         """Follow the nodes until cancelled."""
         async with self._tasks:

@@ -10,7 +10,7 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
@@ -31,6 +31,7 @@ from services.agent.next_start import Launch, installs_options, why_writable
 from services.agent.option_file import OptionFile
 from services.agent.process import Identity, Process, owner_of
 from services.agent.replication_source import ReplicationSource
+from services.agent.self_fence import Group, SelfFence
 from services.agent.settings import AgentSettings, ServerSettings
 from services.agent.virtual_ip import VirtualIp
 from services.shared.mysql.option_file import option_lines
@@ -62,17 +63,15 @@ Addresses = Collection[IPv4Address | IPv6Address]
 class Server:
     """Create and use it in the event loop."""
 
-    def __init__(
-        self, settings: ServerSettings, agent: AgentSettings, memory: Memory, changed: Callable[[], None]
-    ) -> None:
-        """Prepare it; `changed` is called when the nodes should get a report at once."""
+    def __init__(self, settings: ServerSettings, agent: AgentSettings, memory: Memory, nodes: Group) -> None:
         self.port = settings.port
         self._settings = settings
         self._agent = agent
         self._memory = memory
-        self._changed = changed
+        self._changed = nodes.report
         self._loop = asyncio.get_running_loop()
         self._firewall = Firewall(self.port)
+        self.self_fence = SelfFence(self.port, memory, nodes, lambda: self._is_running, self._attempt)
         self._problems: dict[str, str] = {}
         self._free_percent: dict[str, int] = {}
         self._size_bytes: dict[str, int] = {}
@@ -122,6 +121,8 @@ class Server:
             copy=self._copies.report if self._settings.allow_copy else None,
             option_file=self._option_file_report if self._process else None,
             writable_start=self._writable_start,
+            self_fence_armed=self.self_fence.is_armed,
+            holds_replies=self.self_fence.is_holding,
         )
 
     async def run(self) -> None:
@@ -133,6 +134,7 @@ class Server:
         for watch in (self._watch_process, self._watch_disks, self._check_rescues, self._watch_option_files):
             threading.Thread(target=watch, daemon=True).start()  # Each may block for ever.
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.self_fence.run())
             if self._settings.allow_copy:
                 tasks.create_task(self._copies.run())
             await self._keep_virtual_ips()

@@ -14,7 +14,7 @@ from typing import Final
 
 from pyroute2 import AsyncIPRoute, NetlinkError
 
-from services.agent.sockets import CONNECTED, reset, sockets_at
+from services.agent.sockets import MAY_SEND, reset, sockets_at
 
 _ETH_P_ARP, _ETH_P_IP, _ETHERNET, _ARP_REQUEST = 0x0806, 0x0800, 1, 1
 _BROADCAST: Final = b"\xff" * 6
@@ -68,8 +68,8 @@ class VirtualIp:
         """Remove the address. Its connections are reset first, while the resets can still be sent from it."""
         if self.is_held:
             with suppress(OSError):  # The report of the server shows why.
-                connections = sockets_at(self._port, CONNECTED)
-                reset(connection for connection in connections if connection.local_address == self.address)
+                connections = sockets_at(self._port, MAY_SEND)
+                reset(connection for connection in connections if connection.local_address == str(self.address))
             await self._change("del", errno.EADDRNOTAVAIL)
             self.is_held = False
 

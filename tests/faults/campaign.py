@@ -16,7 +16,7 @@ from lab.sites import ASYNCHRONOUS, CLUSTER, Layout, Sites, deploy
 from tests.faults.checker import Checker, History
 from tests.faults.nemesis import Nemesis
 from tests.faults.outcome import Outcome
-from tests.faults.plan import Action, Plan, Policy
+from tests.faults.plan import Action, Agents, Plan, Policy
 from tests.faults.register import Register
 from tests.faults.repair import restore, run_remedies
 from tests.faults.resources import measure
@@ -127,7 +127,11 @@ async def _run_faults(sites: Sites, checker: Checker) -> bool:
         failover_required = healthy and plan.requires_failover and not plan.may_hide_loss(len(neighbours))
         if failover_required and plan.fault.action is Action.KILL:
             await checker.record_announcement()
-        if not await nemesis.inject(plan.fault):
+        if plan.linearizable and plan.agents is Agents.ALL:
+            await checker.await_self_fence()
+        if plan.reaction is not None:
+            await nemesis.cut_site_and_react(plan.reaction)
+        elif not await nemesis.inject(plan.fault):
             return healthy
         if plan.in_rescue is not None:
             await nemesis.inject_in_rescue(plan.in_rescue)

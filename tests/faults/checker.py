@@ -25,7 +25,7 @@ from lab.sites.node import Api, NodeUnavailable, verdict_word
 from services.shared.topology.gtid import parse_gtid_set
 from tests.faults.claims import Promotion, Violation, judge_loss, table_differences
 from tests.faults.outcome import Outcome
-from tests.faults.plan import Action, Fault
+from tests.faults.plan import Action, Agents, Fault
 from tests.faults.register import Operation, is_linearizable, stale_reads
 
 EVIDENCE_S: Final = 12.0
@@ -134,6 +134,15 @@ class Checker:
 
         await self.persists(pending, _PENDING_S, judged=False)
         return await self.persists(self.why_not_healthy, 1, judged=False)
+
+    async def await_self_fence(self) -> None:
+        """Wait until an agent that may have just started has learned what the replicas of the primary are."""
+
+        async def unarmed() -> str:
+            report = (await self._sites.call(Api.agents))[self.first_primary.endpoint]
+            return "" if report.self_fence_armed else "the self-fence is not armed"
+
+        self.outcome.note(await self.persists(unarmed, EVIDENCE_S, judged=False) or "the self-fence is armed")
 
     async def restart(self, server: Server) -> None:
         await server.kill()
@@ -290,14 +299,15 @@ class Checker:
             self.outcome.violate(Violation.UNANNOUNCED_LOSS, f"{count} lost, {self._announced_limit} announced")
 
     async def check_linearizable(self, history: list[Operation]) -> None:
-        """No write is lost, and a register is linearizable, except for stale reads in a site that is cut off."""
+        """No write is lost, and a register is linearizable, except for stale reads in a cut-off site without agents."""
         outcome = self.outcome
         if outcome.lost_count:
             outcome.violate(Violation.LOSS_BEYOND_POLICY, f"{outcome.lost_count} acknowledged writes are missing")
         is_cut_off = outcome.plan.fault == Fault(Action.CUT_SITE)
         stale = stale_reads(history, self.first_primary.endpoint) if is_cut_off else {}
         outcome.operation_count, outcome.stale_read_s = len(history), max(stale.values(), default=0)
-        judged = [operation for operation in history if operation not in stale]
+        excused = {} if outcome.plan.agents is Agents.ALL else stale
+        judged = [operation for operation in history if operation not in excused]
         drawing = Path(tempfile.gettempdir(), f"primacy-history-{outcome.layout.name}-{outcome.plan.seed}.html")
         if not await asyncio.to_thread(is_linearizable, judged, drawing):
             outcome.violate(Violation.NOT_LINEARIZABLE, f"Porcupine rejects the history: see {drawing}")

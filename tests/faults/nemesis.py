@@ -19,9 +19,10 @@ from lab.nodes.agent import Agent
 from lab.sites import CLUSTER, SITES, SQL_ERRORS, Server, Sites, subnet
 from lab.sites.application import Proxy
 from lab.sites.node import SERVICES, Node, NodeUnavailable, node_address
+from lab.sites.server import connect
 from tests.faults.checker import Checker
 from tests.faults.claims import Promotion
-from tests.faults.plan import Action, Fault
+from tests.faults.plan import Action, Fault, Reaction
 
 _MAX_SERVERS: Final = 4
 _FEW_CONNECTIONS: Final = 10
@@ -29,6 +30,7 @@ _LONG_STATEMENT_S: Final = 14
 _SHUTDOWN_S: Final = 20
 _MANUAL_WORK_S: Final = 6
 _FENCE_S: Final = 10
+_QUERY_TIMEOUT_S: Final = 2
 _RESCUE_PORT: Final = 13306
 
 
@@ -66,6 +68,27 @@ class Nemesis:
                 await getattr(self, fault.action)(self._checker.first_primary)
             else:
                 await self.inject(fault)
+
+    async def cut_site_and_react(self, reaction: Reaction) -> None:
+        """Cut off the site of the primary, where a driver's query timeout or an administrator then ends the waits."""
+        primary, account = self._primary, self._sites.credentials.app
+        sessions = await primary.sql(f"SELECT id FROM information_schema.processlist WHERE user = '{account.user}'")
+        # A new connection would get no reply, and each of these is used up by its first statement.
+        spares = [await asyncio.to_thread(connect, primary.host, primary.host.address, account, 1) for _ in sessions]
+
+        def cancel(spare: pymysql.Connection, session_id: int) -> None:
+            with contextlib.suppress(*SQL_ERRORS), spare:
+                if reaction is Reaction.CANCEL_QUERIES:
+                    spare.query(f"KILL QUERY {session_id}")
+
+        await self.inject(Fault(Action.CUT_SITE))
+        await asyncio.sleep(_QUERY_TIMEOUT_S)
+        self._note(f"{reaction} {primary}")
+        pairs = zip(spares, sessions, strict=True)
+        await asyncio.gather(*(asyncio.to_thread(cancel, spare, session["id"]) for spare, session in pairs))
+        if reaction is Reaction.STOP_SERVER:
+            await primary.agent.before_stop(primary.pid)
+            await self.shut_down(primary)
 
     async def inject(self, fault: Fault) -> bool:
         """Start a fault; return False if earlier faults have made that impossible."""

@@ -203,6 +203,13 @@ class Agents(enum.Enum):
     ALL = 1.0
 
 
+class Reaction(enum.StrEnum):
+    """What those beside a primary do when its site is cut off, because their writes hang."""
+
+    CANCEL_QUERIES = enum.auto()
+    STOP_SERVER = enum.auto()
+
+
 @dataclass(frozen=True, slots=True)
 class Fault:
     """An action on the published primary (the leader, for nodes) or, if `secondary`, on a replica (a follower)."""
@@ -226,6 +233,7 @@ class Plan:
         repair: An operator repairs the cluster afterwards; otherwise only if it accepts no writes.
         in_rescue: Follows as soon as the agent of the primary has fenced it.
         linearizable: No write may be lost, and the history of a register must be linearizable.
+        reaction: Follows the main fault, which then cuts off the site of the primary.
     """
 
     seed: int
@@ -239,9 +247,10 @@ class Plan:
     agents: Agents = Agents.NONE
     in_rescue: Fault | None = None
     linearizable: bool = False
+    reaction: Reaction | None = None
 
     def __str__(self) -> str:
-        faults = " + ".join(map(str, (*self.background, self.fault, *self.overlaps)))
+        faults = " + ".join(map(str, filter(None, (*self.background, self.fault, self.reaction, *self.overlaps))))
         rescue = f" + {self.in_rescue} in the rescue" if self.in_rescue else ""
         return f"{faults}{rescue}, policy {self.policy.name.lower()}, agents {self.agents.name.lower()}"
 
@@ -427,14 +436,17 @@ def draw(seed: int) -> Plan:
 def draw_soak(seed: int, *, agents: bool) -> Plan:
     """Return the round of a seed in the soak test; about half of the faults outlast a pair's `--degrade-after`."""
     chance = random.Random(f"soak {seed}")
-    return Plan(
+    plan = Plan(
         seed,
         weighted(chance, _SOAK_MAIN),
         overlaps=tuple(chance.sample(_SOAK_OVERLAPS, weighted(chance, {0: 3, 1: 1}))),
         hold_s=chance.uniform(1, 12),
-        agents=chance.choice((Agents.NONE, Agents.ALL)) if agents else Agents.NONE,
+        agents=weighted(chance, {Agents.ALL: 3, Agents.NONE: 1}) if agents else Agents.NONE,
         linearizable=True,
     )
+    if plan.fault == Fault(Action.CUT_SITE) and plan.agents is Agents.ALL:
+        return replace(plan, reaction=chance.choice((None, *Reaction)))
+    return plan
 
 
 def with_agents(plan: Plan) -> Plan:

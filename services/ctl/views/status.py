@@ -248,7 +248,7 @@ def _agents_lines(cluster: health_pb2.ClusterHealth, *, full: bool) -> list[Line
     The summary of what agents add to a failover would distract from an alarm, so it is then left to `full`.
     """
     if not cluster.agents:
-        return []
+        return [line(f"agents: {cluster.agents_summary}")] if full and cluster.agents_summary else []
     rows = [
         (endpoint_text(server), *_agent_cells(report))
         for server, report in sorted(cluster.agents.items())
@@ -277,6 +277,7 @@ def _agent_problems(report: health_pb2.AgentReport) -> list[str]:
         *refusal,
         *["mysqld waits for its disk"] * report.stalled,
         *["the agent blocks application connections to it"] * report.gate_closed,
+        *["the agent holds back its replies to applications"] * report.holds_replies,
         *report.problems,
     ]
 

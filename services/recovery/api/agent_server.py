@@ -20,6 +20,7 @@ from primacy.recovery.v1 import agent_pb2 as pb
 from primacy.recovery.v1 import agent_pb2_grpc
 from primacy.recovery.v1.health_pb2 import AgentReport
 
+from services.recovery.api.self_fence import build_self_fence
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.rewinds import Rewinds
 from services.recovery.core.model.errors import GivenUp, HoldOver
@@ -59,6 +60,8 @@ _FORGOTTEN_NS: Final = 24 * 3600 * 10**9
 _VALID: Final = timedelta(seconds=1.5)
 """How long after it was sent an agent may begin an action. The lease, or the hold of the step, covers this time."""
 _FENCE_S: Final = 3.0
+_DISCONNECT_S: Final = 0.3
+"""A failover waits for that, and the fence by SQL is safe without it."""
 _SEARCH_S: Final = 10.0
 """Longest wait for the search in a binary log, whatever policy allows: the hold of the step must outlast it."""
 _ORDER_VALID: Final = timedelta(seconds=3)
@@ -379,7 +382,26 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             response.trust.CopyFrom(_keys_of_nodes(trust))
         if token is not None:
             response.certificate = self._renewal(stream)
+        if token is not None and self._node().state.ready:
+            for port in stream.reports:
+                response.self_fences[port].CopyFrom(self._self_fence(self._server_at(stream.hosts, port)))
         return response
+
+    def _self_fence(self, key: InstanceKey | None) -> pb.SelfFence:
+        node = self._node()
+        topology = node.policies.topology()
+        if key is None or (server := topology.instances.get(key)) is None:
+            return pb.SelfFence(role=pb.SelfFence.ROLE_OTHER)
+        return build_self_fence(
+            node.cluster(server.cluster_id, topology),
+            server,
+            is_failing_over=self._is_failing_over(key),
+            is_in_maintenance=bool(node.policies.why_not_reconciled(server)),
+        )
+
+    def _is_failing_over(self, server: InstanceKey) -> bool:
+        recoveries = (record.recovery for record in self._node().state.open_records())
+        return any(recovery.failed == server and recovery.kind.begins_with_freeze for recovery in recoveries)
 
     def _assignments(self, stream: _Stream) -> Iterator[tuple[int, pb.Assignment]]:
         state = self._node().state
@@ -404,12 +426,11 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         node = self._node()
         if not node.policies.allows_changes(server.cluster_id, server.key):
             return PortRule.OPEN
-        records = (record.recovery for record in node.state.open_records())
         return choose_port_rule(
             server,
             timedelta(seconds=monotonic_s() - host.since_s) if host.report.running else None,
             is_replaced=not is_primary and server.key in node.cluster(server.cluster_id, node.state.snapshot).replaced,
-            is_failing_over=any(record.failed == server.key and record.kind.begins_with_freeze for record in records),
+            is_failing_over=self._is_failing_over(server.key),
         )
 
     def _renewal(self, stream: _Stream) -> bytes:
@@ -450,6 +471,14 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         action = pb.AgentAction(fence=pb.AgentAction.Fence(process=process))
         result = await self._request(server, action, guard, _FENCE_S)
         return result.outcome, server in self._hosts and self._hosts[server].report.gate_closed
+
+    async def disconnect_clients(self, server: InstanceKey, guard: LeaseGuard) -> None:
+        if (host := self._hosts.get(server)) is not None and host.report.running and host.report.self_fence_armed:
+            action = pb.AgentAction(disconnect_clients=pb.AgentAction.DisconnectClients())
+            await self._request(server, action, guard, _DISCONNECT_S)
+
+    async def release_hold(self, server: InstanceKey) -> None:
+        await self._request(server, pb.AgentAction(release_hold=pb.AgentAction.ReleaseHold()), None, _FENCE_S)
 
     async def unblock_port(self, server: InstanceKey, guard: LeaseGuard) -> None:
         if server in self._hosts and self._hosts[server].report.gate_closed:
@@ -541,7 +570,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         within_s: float,
         held: timedelta = _VALID,
     ) -> pb.AgentResult:
-        """Return the result of an action; one without a guard must change nothing.
+        """Return the result of an action; one without a guard must not change the server.
 
         Args:
             held: For how long the lease or the hold of the step must still be valid.

@@ -30,6 +30,9 @@ def find_agent_problems(reports: Reports, primary: InstanceKey, candidate: Insta
         yield _report_unreachable(
             "gate-closed", f"the agent of {primary} blocks application connections to MySQL", primary
         )
+    if primary_report.holds_replies and primary_report.running and not primary_report.silent:
+        evidence = f"applications get no replies from {primary}: its agent reaches neither a replica nor a leader node"
+        yield _report_unreachable("replies-held", evidence, primary)
     yield from _find_misplaced_addresses(reports, primary)
     yield from find_immovable_addresses(reports, primary, candidate)
 
@@ -100,12 +103,16 @@ def _advise_agent_check(server: InstanceKey) -> str:
 
 
 def summarize_agents(reports: Reports, primary: InstanceKey, members: Sequence[Instance], policy: Policy) -> str:
-    """Return a clause on how the agents would help a failover, or "" if the cluster has no agents."""
+    """Return a clause on how the agents would help a failover; without agents, on what a strict cluster lacks."""
+    if not reports and policy.is_strict and any(primary in member.sources for member in members):
+        return "none; with them, a primary that is cut off would serve no stale read, and lose no write at a shutdown"
     primary_report = reports.get(primary)
     is_unwatched = any(cause.instance == str(primary) for cause in find_unwatched_servers(reports, members))
     if primary_report is None or primary_report.silent or not primary_report.process or is_unwatched:
         return f"{primary} has no working agent, so a failover gets no help from its host" if reports else ""
     fence = "can fence the primary in a failover, if its host is up"
+    if primary_report.self_fence_armed:
+        fence = "can fence the primary in a failover, also if its host is cut off"
     replicas = [member for member in members if primary in member.sources]
     if not policy.rescue_timeout or not replicas:
         return fence
