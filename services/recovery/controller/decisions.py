@@ -70,7 +70,7 @@ class Decisions:
         self.row_counts = Counter[Row]()
 
     def note_answer(self, server: Instance) -> None:
-        """Use this reading of a deposed (replaced) primary in decisions, until discovery has a newer one."""
+        """Use this reading of a present or former primary in decisions, until discovery has a newer one."""
         self._answers[server.key] = server
 
     def reading_of(self, server: InstanceKey) -> Instance:

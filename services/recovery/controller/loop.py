@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -79,6 +80,9 @@ MAX_REPEATED: Final = 8
 """How many unchanged clusters each periodic check evaluates anyway, because time alone can change a decision."""
 _SURVEY_PAUSE_S: Final = 0.02
 """Seconds for which the periodic check of all clusters pauses between time slices, to leave the CPU to a failover."""
+
+type OnStall = Callable[[str, Instance | None], None]
+"""The type of `RecoveryApp.note_stall`."""
 
 
 class RecoveryApp:
@@ -243,6 +247,12 @@ class RecoveryApp:
     def _note_answer(self, server: Instance) -> None:
         self.decisions.note_answer(server)
         self.decide_soon(server.cluster_id)
+
+    def note_stall(self, cluster_id: str, primary: Instance | None) -> None:
+        """Evaluate a cluster whose commits are stalled; `primary` is a reading that discovery could not get."""
+        if primary is not None:
+            self.decisions.note_answer(primary)
+        self.decide_soon(cluster_id)
 
     def decide_soon(self, cluster_id: str) -> None:
         """Have the control loop evaluate a cluster without waiting for its next check of all clusters."""

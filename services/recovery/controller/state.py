@@ -24,6 +24,7 @@ from services.recovery.controller.stored_times import (
     with_stable_registry_times,
 )
 from services.recovery.core.model.binary_logs import LogUsage
+from services.recovery.core.model.cluster.commit_stalls import CommitStalls
 from services.recovery.core.model.cluster.errant import ErrantContent
 from services.recovery.core.model.cluster.starts import Start
 from services.recovery.core.model.errors import RecoveryOpen
@@ -118,12 +119,16 @@ class NodeState:
     changed_times: dict[InstanceKey, datetime] = field(default_factory=dict)
     previous_readings: dict[InstanceKey, Instance] = field(default_factory=dict)
     stall_times: dict[InstanceKey, datetime] = field(default_factory=dict)
+    commit_stalls: dict[InstanceKey, CommitStalls] = field(default_factory=dict)
+    """By strict primary, what this node has seen of its commits as the leader."""
     recovery_events: Counter[str] = field(default_factory=Counter)
     renewals: Counter[str] = field(default_factory=Counter)
     unrecorded: dict[InstanceKey, MemberRecord] = field(default_factory=dict)
     synced: set[str] = field(default_factory=set)
     on_begin: Callable[[JournalRecord], None] = lambda _: None
     on_end: Callable[[JournalRecord], None] = lambda _: None
+    on_trouble: Callable[[str], None] = lambda _: None
+    """Called with the ID of a cluster in which a server has just failed, or commits have begun to lack a replica."""
     _about: dict[str | InstanceKey, dict[str, None]] = field(default_factory=dict, repr=False)
     _open: set[str] = field(default_factory=set, repr=False)
     _versions: Counter[str] = field(default_factory=Counter, repr=False)
@@ -318,6 +323,8 @@ class NodeState:
                 reshaped |= cluster_ids
             if before is not None and after is not None and before.reading.has_failed:
                 self._note_return(after)
+            elif after is not None and after.reading.has_failed:
+                self.on_trouble(after.cluster_id)
         self._versions.update(touched)
         self._repeated_failures.update(touched - reshaped)
         self._keep_previous_readings(changed)
@@ -339,6 +346,8 @@ class NodeState:
                 kept = self.stall_times.pop(server.key, None)
                 if since := compute_stall_time(kept, self._topology.instance(server.key), server):
                     self.stall_times[server.key] = since
+                    if kept is None:
+                        self.on_trouble(server.cluster_id)
 
     def _note_return(self, server: Instance) -> None:
         """Record the time at which an unreachable server responded again, as a change of failover preconditions.

@@ -78,6 +78,10 @@ def active(sessions: Sequence[Row]) -> list[Row]:
     return [session for session in sessions if session["Command"] not in _IDLE_COMMANDS]
 
 
+def waits_for_replica(session: Row) -> bool:
+    return _cause_of(session) is WaitCause.SEMI_SYNC
+
+
 def _cause_of(session: Row) -> WaitCause | None:
     """Return the cause that the state of a session stands for; `UNKNOWN` for a change of rows in any other state."""
     listed = (cause for cause, states in _STATES.items() if str(session["State"]).startswith(states))

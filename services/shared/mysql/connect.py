@@ -137,6 +137,7 @@ class ConnectionSettings:
         server_defaults: For operators' statements: use the server's time zone and SQL mode.
         multi_statements: The server accepts several statements in one command, as `ask` and `read_each` send them. Only
             for read-only sessions: elsewhere an injected statement must be refused.
+        admin_port: Connect to this port of the server's host; 0: to that of its endpoint.
         read_password: Returns the current password; None: it never changes.
         read_tls: Returns the current TLS context; None: it never changes.
         pins: Checks the keys that unverified servers supply; None: any key is accepted.
@@ -160,6 +161,7 @@ class ConnectionSettings:
     statement_limit: timedelta | None = None
     server_defaults: bool = False
     multi_statements: bool = False
+    admin_port: int = 0
     read_password: Callable[[], str] | None = field(default=None, compare=False)
     read_tls: Callable[[], ssl.SSLContext] | None = field(default=None, compare=False)
     pins: KeyPins | None = field(default=None, compare=False)
@@ -338,8 +340,9 @@ class MysqlConnection:
 
     def _open_session(self, password: str, *, with_tls: bool, only_logs_in: bool = False) -> None:
         limit = self._settings.connect_timeout.total_seconds()
+        target = self.key._replace(port=self._settings.admin_port or self.key.port)
         try:
-            self._socket, expected = ADDRESSES.connect(self.key, limit, self._settings.max_address_age.total_seconds())
+            self._socket, expected = ADDRESSES.connect(target, limit, self._settings.max_address_age.total_seconds())
         except OSError as error:
             raise os_error(error, str(self.key)) from None
         with suppress(OSError):

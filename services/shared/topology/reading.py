@@ -98,6 +98,11 @@ class Reading(Value, frozen=True):
         return self.has_failed and (self.succeeded or self.failure_kind is FailureKind.TIMEOUT or has_no_route)
 
     @property
+    def has_ended(self) -> bool:
+        """Whether its host has refused the last connection, which shows that the process is not running."""
+        return self.has_failed and self.error_number == errno.ECONNREFUSED
+
+    @property
     def is_rejected(self) -> bool:
         """Whether the server has refused the login or the privileges of the last probe, which proves that it runs."""
         return self.failure_kind in _REJECTIONS
