@@ -122,7 +122,8 @@ async def test_unchecked_restart_is_a_remark_until_the_rows_are_compared(
 
         await eventually(has_remark, within=60, message=suite.logs)
         if is_promoted:
-            await operator.run("switchover shop --to {a}")
+            printed = " ".join((await operator.run("switchover shop --to {a}")).split())
+            assert "may have skipped a transaction" in printed, printed
         await operator.run("policy set shop --verify-drift --reason test")
 
         replicas = sorted(server.endpoint for server in ((p, b) if is_promoted else (a,)))

@@ -597,6 +597,8 @@ def _plan_promotion_of(situation: Situation, choice: Choice, chosen: Outcome, wh
         if situation.is_forced and veto[0] is Refusal.LOSS:
             reason += "; --accept-loss accepts this one loss, and leaves the policy as it is"
         return refuse_plan(situation, (vetoed_candidate, *candidates[1:]), PlanRefusal.VETO, reason)
+    # Without evidence of a skip, this doubt forbids no failover: a comparison of rows can take hours.
+    loss = loss if loss.doubt else loss.with_doubt(situation.cluster.why_unchecked(successor, chosen.donor))
     return situation.plan(
         successor.key,
         (),

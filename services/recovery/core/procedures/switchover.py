@@ -526,11 +526,12 @@ def _build_plan(situation: Situation, choice: Choice, target_outcome: Outcome) -
     target, failed = target_outcome.candidate, situation.failed
     follow_refusal = why_not_replicate_from(situation.primary, target, situation.policy, promoted=True)
     old_primary_follows = situation.options.start_replication and not follow_refusal
+    # Neither a filter nor an unchecked restart forbids a switchover: the rows stay on the old primary.
+    doubt = why_unlogged(situation.primary) or situation.cluster.why_unchecked(target)
     return situation.plan(
         target.key,
         (),
-        # A filter forbids no switchover: its rows stay on the old primary, and removing it takes a restart.
-        _assess_loss(situation, target).with_doubt(why_unlogged(situation.primary)),
+        _assess_loss(situation, target).with_doubt(doubt),
         candidates=explain_choice(choice, target_outcome, "the target of the switchover"),
         lost_replicas=tuple(sorted([*target_outcome.lost, *([failed] if follow_refusal else [])])),
         followers=tuple(sorted([*target_outcome.sources, *([failed] if old_primary_follows else [])])),

@@ -22,7 +22,7 @@ from services.recovery.core.model.cluster.classify import State, classify_member
 from services.recovery.core.model.cluster.drift import detect_local_write_drift, drift_of
 from services.recovery.core.model.cluster.means import NO_MEANS, Means
 from services.recovery.core.model.cluster.member import Member
-from services.recovery.core.model.cluster.skips import has_unchecked_restart, may_have_skipped
+from services.recovery.core.model.cluster.skips import has_unchecked_restart, may_have_skipped, may_hide_skip
 from services.recovery.core.model.cluster.starts import Start, with_start
 from services.recovery.core.model.cluster.stops import STOPPED, find_threads_stopped_by_operator, has_stop_order
 from services.recovery.core.model.finding import Finding
@@ -325,6 +325,13 @@ class Cluster:
 
     def handling_of(self, server: Instance) -> Handling:
         return handling_of(self.drift_of(server))
+
+    def why_unchecked(self, *replicas: Instance | None) -> str:
+        """Return why the GTIDs of these replicas may not stand for their rows after a restart, or "" if they do."""
+        for replica in filter(None, replicas):
+            if may_hide_skip(self._record_of(replica), replica):
+                return f"{replica.key} may have skipped a transaction before a restart, and is not verified yet"
+        return ""
 
     def is_comparable(self, server: Instance) -> bool:
         """Return whether a server's GTIDs reliably identify its transactions; not so if it has reused GTIDs."""

@@ -9,7 +9,8 @@ only `PROCESS/`, which matches any number. Otherwise each switchover and each ni
 
 A restart erases that evidence. Discovery then searches the binary log for a gap, and reports it as `PROCESS/gap`. If
 the log cannot rule out a skip, the restart is *unchecked*. That is no drift, so it costs no failover, but the record
-keeps it until the rows have been compared. Example:
+keeps it until the rows have been compared. Until then the replica ranks last, and the loss of its promotion is stated
+as unknown. Example:
 
 1. A replica without `log_slave_updates` restarts. Its trace is `PROCESS-unchecked`, and the record stores that.
 2. A verification begins. It is repeated after a further restart, and a promotion leaves it to the other replicas.
@@ -37,6 +38,15 @@ def get_skip_evidence(server: Instance | None) -> str:
 def has_unchecked_restart(record: MemberRecord) -> bool:
     """Return whether a restart may hide a skip of a member, and its rows have not been compared since."""
     return record.skip_trace.endswith(UNCHECKED_RESTART)
+
+
+def may_hide_skip(record: MemberRecord | None, server: Instance) -> bool:
+    """Return whether neither the search of a replica's log nor a comparison has ruled out a skip before its restart."""
+    if server.skip_trace.endswith(SEARCHING_LOG):
+        return True
+    if record is None:
+        return server.skip_trace.endswith(UNCHECKED_RESTART)
+    return has_unchecked_restart(with_skip_trace(record, server))
 
 
 def without_unchecked_restart(record: MemberRecord) -> MemberRecord:

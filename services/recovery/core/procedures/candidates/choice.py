@@ -59,6 +59,7 @@ class _Cost(NamedTuple):
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
         has_drift: The promotion would give data drift to all other members.
         severity: How badly the candidate's mismatches with the primary would affect applications.
+        is_unchecked: A restart of the candidate may hide a skipped transaction.
         is_in_backup: The promotion would start an SQL thread that a backup may have stopped.
         rule: The promotion rule, and whether a preferred candidate is in another location than the primary.
         is_indirect: The candidate is the replica of a replica.
@@ -75,6 +76,7 @@ class _Cost(NamedTuple):
     is_alone: bool
     has_drift: bool
     severity: MismatchSeverity
+    is_unchecked: bool
     is_in_backup: bool
     rule: tuple[int, bool]
     is_indirect: bool
@@ -231,6 +233,7 @@ def _compute_min_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         is_alone=False,
         has_drift=handling.promoted is not Use.FREELY,
         severity=severity,
+        is_unchecked=bool(replica_set.cluster.why_unchecked(replica)),
         is_in_backup=replica.key in replica_set.in_backup,
         rule=(rule.value, rule in PREFERRED and not is_near(replica, failed)),
         is_indirect=holding is None,

@@ -15,13 +15,24 @@ from services.recovery.core.model.cluster.skips import (
     with_skip_trace,
     without_unchecked_restart,
 )
+from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.servers.record import MemberRecord, StopCause
 from services.recovery.core.rules.decision.notes import build_publication_notes
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
-from tests.support.recovery.topologies import CLUSTER, primary, record_of, replica
+from tests.support.recovery.topologies import (
+    CLUSTER,
+    cluster_of,
+    mariadb_primary,
+    mariadb_replica,
+    planned,
+    primary,
+    record_of,
+    replica,
+    with_facts,
+)
 
 A, STOPPED = replica("a", io_state=ThreadState.ON), replica("a", io_state=ThreadState.OFF)
 RECORD = MemberRecord(A.server_uuid, A.key, Role.REPLICA)
@@ -94,3 +105,26 @@ def test_first_publication_keeps_a_restored_member(has_rejoined: bool) -> None:
     restored = replace(RECORD, role=Role.DIVERGED, drift=(Drift(Cause.DIFFERENT_ROWS),), discarded="0-1-7")
     _, note = build_publication_notes(None, [A if has_rejoined else STOPPED], primary(), restored=[restored])
     assert note == replace(restored, role=Role.REPLICA if has_rejoined else Role.DIVERGED)
+
+
+@pytest.mark.parametrize(
+    ("read", "recorded", "is_in_doubt"),
+    [
+        ("7-searching", "", True),
+        ("7-unchecked", "", True),
+        ("", "7-unchecked", True),  # Only the former leader has seen the restart.
+        ("8-unchecked", "7-compared", True),
+        ("7-unchecked", "7-compared", False),
+    ],
+)
+def test_replica_with_an_unchecked_restart_ranks_last_and_its_loss_is_unknown(read, recorded, is_in_doubt):
+    p, a, b = mariadb_primary(), mariadb_replica("a", skip_trace=read), mariadb_replica("b")
+    cluster = cluster_of(record=with_facts(record_of(p, a, b), a, skip_trace=recorded))
+    assert planned(p, a, b, cluster=cluster).successor == (b.key if is_in_doubt else a.key)
+
+    # The candidate fetches a transaction from that replica.
+    behind = mariadb_replica("b", 99)
+    for plan in (planned(p, a, cluster=cluster), planned(p, a, behind, cluster=cluster, target=behind.key)):
+        assert plan.successor is not None
+        assert (f"{a.key} may have skipped" in plan.loss.doubt) is is_in_doubt
+        assert plan.loss.state is LossState.UNKNOWN or not is_in_doubt
