@@ -122,6 +122,8 @@ class Consensus(Protocol):
         primary: ClusterRecord,
         recovery_id: str,
         notes: Sequence[MemberRecord] = (),
+        *,
+        ends_closure: bool = False,
     ) -> ClusterRecord:
         """Write the primary of a cluster into the directory; return the stored entry.
 

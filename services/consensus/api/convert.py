@@ -118,6 +118,7 @@ def publish_from_proto(request: state_pb2.PublishPrimaryRequest) -> PublishPrima
         server_uuid=text_from_request(request.server_uuid, "server_uuid", required=False, longest=MAX_SERVER_UUID),
         recovery_id=optional_uuid_from_request(request.recovery_id, "recovery_id"),
         replaced_epoch=request.replaced_epoch,
+        ends_closure=request.ends_closure,
         notes=_notes_from_request(request.notes),
     )
 

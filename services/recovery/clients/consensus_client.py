@@ -165,6 +165,8 @@ class ConsensusClient:
         primary: ClusterRecord,
         recovery_id: str,
         notes: Sequence[MemberRecord] = (),
+        *,
+        ends_closure: bool = False,
     ) -> ClusterRecord:
         request = state_pb2.PublishPrimaryRequest(
             request_id=request_id,
@@ -175,6 +177,7 @@ class ConsensusClient:
             server_uuid=primary.server_uuid,
             recovery_id=recovery_id,
             replaced_epoch=0 if recovery_id else primary.epoch,
+            ends_closure=ends_closure,
             notes=members_to_proto(notes),
         )
         response = await _call(recovery_id, self.state.PublishPrimary(request, **_within()))

@@ -219,9 +219,11 @@ class FakeDirectory:
         primary: ClusterRecord,
         recovery_id: str,
         notes: Sequence[MemberRecord] = (),
+        *,
+        ends_closure: bool = False,
     ) -> ClusterRecord:
         """Write an entry, once per request id."""
-        del fencing_token
+        del fencing_token, ends_closure
         if request_id not in self._answers:
             before = self.primaries.get(primary.cluster_id)
             same = before is not None and before.endpoint == primary.endpoint

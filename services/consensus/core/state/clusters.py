@@ -94,7 +94,7 @@ class StoredCluster(Struct, frozen=True, array_like=True):
     def restored(self) -> StoredCluster:
         """Return what remains of the record in an outdated copy of the state."""
         members = tuple(filter(None, map(_restored, self.members)))
-        return replace(self, members=members, drain=None, closure=None)  # An outdated closure would stop applications.
+        return replace(self, members=members, drain=None, closure=None)
 
 
 class ClusterRecords:
@@ -175,6 +175,10 @@ class ClusterRecords:
             for member in record.members
         )
         return self._store(index, replace(record, members=members, closure=closure)) if members else ()
+
+    def drop_closure(self, index: int, cluster_id: str) -> tuple[Change, ...]:
+        """Remove a write freeze that has already ended on the servers."""
+        return self._store(index, replace(self.get(cluster_id), closure=None))
 
     def end_back_off(self, index: int, cluster_id: str, endpoint: str) -> tuple[Change, ...]:
         """Let automatic procedures for the member at an endpoint start again at once."""

@@ -348,6 +348,7 @@ class PublishPrimary(LogCommand, frozen=True, tag="publish_primary"):
     Attributes:
         recovery_id: Recovery that promoted it; empty = discovered.
         replaced_epoch: For a discovered primary, the epoch of the entry to replace; 0 = there must be none.
+        ends_closure: The write freeze in the record is from a backup, and the primary has been made writable since.
     """
 
     request_id: str
@@ -360,6 +361,7 @@ class PublishPrimary(LogCommand, frozen=True, tag="publish_primary"):
     recovery_id: str
     replaced_epoch: int = 0
     notes: tuple[ClusterMember, ...] = ()
+    ends_closure: Annotated[bool, GroupVersion.V0_5] = False
 
 
 Command = (

@@ -370,6 +370,8 @@ class Machine:
         member = ClusterMember(command.server_uuid, str(InstanceKey(command.host, command.port)), Role.PRIMARY)
         affected = [self.clusters.with_member(member.server_uuid), self.clusters.get(command.cluster_id)]
         roles = self.clusters.publish(index, command.cluster_id, member, command.notes, new_epoch=bool(changes))
+        if command.ends_closure and changes:
+            roles += self.clusters.drop_closure(index, command.cluster_id)
         for before in affected if roles else ():
             if before.subclusters or before.merged_into:
                 self.directory.note_change(before.cluster_id, index)

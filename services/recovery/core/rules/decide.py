@@ -18,6 +18,7 @@ from services.recovery.core.procedures.safety.degradation import compute_degrade
 from services.recovery.core.rules.decision.admission import with_admissions
 from services.recovery.core.rules.decision.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.rules.decision.directory import (
+    find_closed_primary,
     find_importing_writer,
     find_sole_writer,
     find_unfollowed_writer,
@@ -112,6 +113,8 @@ def _find_new_primary(inputs: DecisionInput, rows: set[Row]) -> Instance | None:
         writer = find_importing_writer(cluster.snapshot, cluster.cluster_id) or find_unfollowed_writer(
             cluster.snapshot, cluster.cluster_id, cluster.restored_members
         )
+    if writer is None and primary is None and cluster.restored is not None:
+        writer = find_closed_primary(cluster.snapshot, cluster.restored)
     if writer is None or inputs.other_record(writer.server_uuid) is not None:
         return None
     if primary is None or (primary.instance is None and writer.server_uuid == primary.record.server_uuid):

@@ -29,7 +29,7 @@ from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.operations import NO_THREADS, Threads
 from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
-from services.shared.group.record import EffectKind, SavedFlushing
+from services.shared.group.record import Closure, EffectKind, SavedFlushing
 from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.replication.data_age import list_intermediates
@@ -403,9 +403,15 @@ class Cluster:
     # What is expected of the primary.
 
     @property
+    def closure(self) -> Closure | None:
+        """The write freeze. One in a backup of primacy's state holds too, until a writable primary is recorded."""
+        record = self.record or self.restored
+        return None if record is None else record.closure
+
+    @property
     def is_closed(self) -> bool:
         """Whether an operator has set a write freeze, so that the primary is meant to be read-only."""
-        return self.record is not None and self.record.closure is not None
+        return self.closure is not None
 
     def is_serving(self, server: Instance) -> bool:
         """Return whether a server is writable, or is the responding primary while an operator has frozen writes.

@@ -174,7 +174,8 @@ def _switches_cluster_writes(context: ChangeContext, instance: Instance) -> bool
     continues. A replication group decides about writes by itself.
     """
     request, cluster = context.request, context.cluster
-    if instance.key != context.primary or request.read_only is cluster.is_closed:
+    is_closed_by_backup = cluster.is_closed and context.primary is None  # Only a request can name its primary then.
+    if not (instance.key == context.primary or is_closed_by_backup) or request.read_only is cluster.is_closed:
         return False
     if not request.read_only:
         return True

@@ -35,10 +35,9 @@ def opens_writes(recovery: Recovery) -> bool:
 
 def why_closed(cluster: Cluster, recovery: Recovery) -> str:
     """Return a description of the write freeze that forbids a recovery to make a server writable; empty = none."""
-    record = cluster.record
-    if record is None or record.closure is None or opens_writes(recovery):
+    if cluster.closure is None or opens_writes(recovery):
         return ""
-    return str(record.closure)
+    return str(cluster.closure)
 
 
 def without_enabling_writes(step: Step, cluster: Cluster) -> Step:

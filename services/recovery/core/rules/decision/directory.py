@@ -79,6 +79,18 @@ def find_importing_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instan
     return writer if are_foreign else None
 
 
+def find_closed_primary(snapshot: TopologySnapshot, restored: ClusterRecord) -> Instance | None:
+    """Return the read-only primary of a cluster whose writes are closed in a backup of primacy's state, or None."""
+    members = snapshot.members(restored.cluster_id)
+    if restored.closure is None or any(member.writable for member in members):
+        return None
+    tops = [member for member in responding(members) if member.is_top and member.server_uuid]
+    followed = [top for top in tops if _is_followed(snapshot, top)]
+    if len(members) == 1 or any(top.co_primary for top in followed):  # Replication does not show the primary then.
+        followed = [top for top in tops if top.server_uuid == restored.server_uuid]
+    return followed[0] if len(followed) == 1 else None
+
+
 def _is_followed(snapshot: TopologySnapshot, primary: Instance) -> bool:
     """Return whether a server is the online primary of a replication group, or has a replica that replicates."""
     if primary.is_group_primary and primary.group and primary.group.state is GroupMemberState.ONLINE:
