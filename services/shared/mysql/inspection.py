@@ -7,6 +7,7 @@ from typing import Final
 
 from services.shared.mysql.auth_plugins import select_auth_plugins
 from services.shared.mysql.dialect import SYSTEM_DATABASES, Dialect, literal
+from services.shared.mysql.durable_settings import DURABLE_SETTINGS
 from services.shared.mysql.privileges import show_own_grants
 from services.shared.mysql.read_only import exempting_privilege, select_origins
 from services.shared.mysql.settable import SETTABLE
@@ -40,6 +41,7 @@ LOG_FILTER_OPTIONS: Final = ("binlog_do_db", "binlog_ignore_db")
 """Most versions show these only in the status of the binary log; a preflight lists them among the variables."""
 
 _VARIABLES: Final = (
+    *DURABLE_SETTINGS,
     "binlog_expire_logs_auto_purge",
     "binlog_expire_logs_seconds",
     "binlog_format",
@@ -50,8 +52,6 @@ _VARIABLES: Final = (
     "enforce_gtid_consistency",
     "event_scheduler",
     "expire_logs_days",
-    "gtid_strict_mode",
-    "innodb_flush_log_at_trx_commit",
     "log_replica_updates",
     "max_allowed_packet",
     "max_binlog_total_size",
@@ -69,7 +69,6 @@ _VARIABLES: Final = (
     "slave_parallel_threads",
     "slave_parallel_workers",
     "slave_preserve_commit_order",
-    "sync_binlog",
 )
 
 

@@ -11,6 +11,9 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from services.shared.mysql.durable_settings import safe_values_of
+from services.shared.topology.server import Flavor
+
 SECTION: Final = "[mysqld]"
 
 _ON, _SWITCH = ("ON",), ("ON", "OFF")
@@ -25,15 +28,13 @@ _NEED_PRIMACY: Final[Mapping[str, tuple[str, ...] | range]] = {
 }
 _PERMITTED: Final[Mapping[str, tuple[str, ...] | range]] = {
     **_NEED_PRIMACY,
+    **{name: (value,) for name, value in safe_values_of(Flavor.MARIADB).items()},
     "binlog_expire_logs_seconds": ("604800",),
     "binlog_format": ("ROW",),
-    "gtid_strict_mode": _ON,
-    "innodb_flush_log_at_trx_commit": ("1",),
     "log_bin": ("binlog",),
     "log_slave_updates": _ON,
     "max_allowed_packet": range(2**20, 2**30 + 1),
     "max_connections": range(10, 100_001),
-    "sync_binlog": ("1",),
 }
 _NUMBER: Final = re.compile("[1-9][0-9]{0,12}")
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from services.shared.mysql.durable_settings import DURABLE_SETTINGS
+
 
 class Settable(NamedTuple):
     """A variable.
@@ -24,15 +26,13 @@ class Settable(NamedTuple):
 
 
 _READ_ONLY: Final = Settable("ON", "a restarted primary takes no writes until primacy has opened it", at_start=True)
-_FLUSH: Final = Settable("1", "each commit waits for the disk")
 _LOG: Final = Settable("ON", "a replica writes each transaction to its own binary log", at_start=True)
 _NET_TIMEOUT: Final = Settable("10", "a replica reconnects when its source is silent for about 10 s")
 _LIMIT: Final = Settable("[1-9][0-9]{0,9}", "clients can use as much memory as on the primary")
 SETTABLE: Final[Mapping[str, Settable]] = {
     "read_only": _READ_ONLY,
     "super_read_only": _READ_ONLY,
-    "sync_binlog": _FLUSH,
-    "innodb_flush_log_at_trx_commit": _FLUSH,
+    **{name: Settable(setting.value, setting.price) for name, setting in DURABLE_SETTINGS.items()},
     "log_replica_updates": _LOG,
     "log_slave_updates": _LOG,
     "replica_net_timeout": _NET_TIMEOUT,
@@ -40,6 +40,5 @@ SETTABLE: Final[Mapping[str, Settable]] = {
     "max_connections": _LIMIT,
     "max_allowed_packet": _LIMIT,
     "binlog_expire_logs_seconds": Settable("604800", "the disk must hold the binary logs of a week"),
-    "gtid_strict_mode": Settable("ON", "a write on a replica stops its applier"),
     "relay_log_recovery": Settable("ON", "a restarted replica fetches its relay log again", at_start=True),
 }

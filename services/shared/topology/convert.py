@@ -17,7 +17,7 @@ from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey, key_of
 from services.shared.topology.reading_update import ReadingUpdate
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
+from services.shared.topology.server import Flavor, SemiSync
 from services.shared.topology.shortfall import SchemaComparison
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
@@ -36,6 +36,7 @@ schema_to_proto = mapping(SchemaComparison, pb.SchemaComparison)[0]
 role_to_proto, role_from_proto = enum_mapping(Role, pb.Role.DESCRIPTOR)
 position_to_proto, position_from_proto = mapping(BinlogPosition, pb.BinlogPosition)
 channel_to_proto, channel_from_proto = mapping(ReplicationChannel, pb.ReplicationChannel, without=["known_lag"])
+semi_sync_to_proto, semi_sync_from_proto = mapping(SemiSync, pb.SemiSync)
 upstream_to_proto, upstream_from_proto = mapping(Upstream, pb.Upstream)
 instance_to_proto, instance_from_proto = mapping(Instance, pb.Instance)
 reading_update_to_proto, reading_update_from_proto = mapping(ReadingUpdate, discovery_pb2.ReadingUpdate)

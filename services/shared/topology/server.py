@@ -137,6 +137,7 @@ class ServerSettings:
     startup_options: tuple[str, ...] = ()
     gtid_domain_id: int | None = None
     storage_features: tuple[str, ...] = ()
+    variables: tuple[str, ...] = ()
 
 
 class GroupMemberState(enum.Enum):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
@@ -10,15 +11,14 @@ from services.analysis.core.checks.model import Fault, Impact, Problem, Subject,
 from services.analysis.core.checks.variables import (
     Wanted,
     among,
-    is_number,
     is_on,
     set_variable,
     unlocked,
     wrong_variable,
 )
+from services.shared.mysql.durable_settings import DURABLE_SETTINGS
 from services.shared.mysql.inspection import LOG_FILTER_OPTIONS, LOG_FILTERS, VARIABLES
 from services.shared.registry.policy import value_text
-from services.shared.topology.server import FLUSHING_AT_COMMIT
 
 _DAY_S: Final = 86_400
 _LOG_SIZE_LIMITS: Final = ("max_binlog_total_size", "binlog_space_limit")
@@ -102,6 +102,11 @@ def _has_log_files(subject: Subject) -> bool:
     return (subject.server.variables or {}).get("binlog_storage_engine", "").lower() != "innodb"
 
 
+def _durable(name: str) -> Wanted:
+    setting = DURABLE_SETTINGS[name]
+    return Wanted((name,), setting.accepts, setting.value)
+
+
 def _log_engine(subject: Subject) -> Verdict:
     if _has_log_files(subject):
         return None
@@ -126,7 +131,7 @@ BINARY_LOG_RULES: Final = (
         "gtid-strict-mode",
         Impact.RISK,
         "data can diverge unnoticed after a failover, because out-of-order transactions are accepted",
-        Wanted(("gtid_strict_mode",), is_on, "ON"),
+        _durable("gtid_strict_mode"),
     ),
     Problem(
         "binlog-format",
@@ -156,13 +161,19 @@ BINARY_LOG_RULES: Final = (
         "sync-binlog",
         Impact.RISK,
         "a host crash can lose committed transactions from its binary log",
-        Wanted(("sync_binlog",), is_number(lambda value: value == 1), "1", where=_has_log_files),
+        replace(_durable("sync_binlog"), where=_has_log_files),
     ),
     Problem(
         "flush-log-at-commit",
         Impact.RISK,
         "a host crash can lose committed transactions that its replicas already have",
-        Wanted(("innodb_flush_log_at_trx_commit",), is_number(lambda value: value in FLUSHING_AT_COMMIT), "1"),
+        _durable("innodb_flush_log_at_trx_commit"),
+    ),
+    Problem(
+        "binlog-error-action",
+        Impact.RISK,
+        "after a write error in its binary log, a primary commits without any replica",
+        _durable("binlog_error_action"),
     ),
     Problem(
         "binlog-expiry",

@@ -48,6 +48,7 @@ from services.shared.mysql.binlog import listed_earlier_gtids
 from services.shared.mysql.commit_waits import committed_position
 from services.shared.mysql.dialect import MASK, SYSTEM_DATABASES, Dialect, Statement, identifier, literal
 from services.shared.mysql.dialect import account as quoted_account
+from services.shared.mysql.durable_settings import DURABLE_SETTINGS
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.inspection import select_options
 from services.shared.mysql.own_writes import continued_write_time, is_harmless
@@ -255,7 +256,7 @@ _AS_STARTED: Final = (
 """MariaDB shows the value that it started with only until a statement changes it."""
 _OF_DURABILITY: Final = (
     " WHERE LOWER(VARIABLE_NAME) REGEXP '^rpl_semi_sync_|read_only$|_net_timeout$"
-    "|^(binlog_format|gtid_strict_mode|innodb_flush_log_at_trx_commit|log_slave_updates|sync_binlog)$'"
+    f"|^(binlog_format|log_slave_updates|{'|'.join(DURABLE_SETTINGS)})$'"
 )
 
 
@@ -263,8 +264,12 @@ def read_configuration(session: SqlSession, instance: Instance) -> Instance:
     """Read the settings of the channels and of semi-sync, and the startup options, of a server that was just read."""
     dialect, settings = session.dialect, instance.settings or ServerSettings()
     with suppress(PrivilegeMissing, StatementFailed):  # MySQL 5.7 has no table of startup options.
-        for row in session.query(f"SELECT @@GLOBAL.{dialect.net_timeout_variable} AS seconds")[0]:
-            settings = replace(settings, replica_net_timeout=reported_span(int(row["seconds"])))
+        names = (*DURABLE_SETTINGS, dialect.net_timeout_variable, "rpl_semi_sync_slave_kill_conn_timeout")
+        (rows,) = session.query(f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({', '.join(map(literal, names))})")
+        values = {str(row["Variable_name"]).lower(): str(row["Value"]) for row in rows}
+        settings = replace(settings, variables=tuple(f"{name}={value}" for name, value in sorted(values.items())))
+        if seconds := values.get(dialect.net_timeout_variable):
+            settings = replace(settings, replica_net_timeout=reported_span(int(seconds)))
         rows = session.query((_AS_STARTED if dialect.mariadb else _PERSISTED) + _OF_DURABILITY)[0]
         options = (f"{str(row['name']).lower()}={row['value']}" for row in rows if row["value"] is not None)
         settings = replace(settings, startup_options=tuple(options))

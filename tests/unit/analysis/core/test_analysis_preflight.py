@@ -312,6 +312,15 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
         pytest.param(
             MY,
             P,
+            variables(binlog_error_action="IGNORE_ERROR"),
+            "binlog-error-action",
+            WARNING,
+            persist("binlog_error_action", "ABORT_SERVER"),
+            id="binary log is closed at an error",
+        ),
+        pytest.param(
+            MY,
+            P,
             variables(binlog_expire_logs_seconds="3600"),
             "binlog-expiry",
             WARNING,

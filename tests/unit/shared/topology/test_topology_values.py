@@ -369,6 +369,7 @@ FULL = Instance(
         ("read_only=ON",),
         gtid_domain_id=7,
         storage_features=("encryption",),
+        variables=("sync_binlog=1",),
     ),
     upstreams=(ReplicationChannel(InstanceKey("legacy", 3306), name="import"),),
     connection_count=0,

@@ -27,6 +27,7 @@ from services.recovery.core.procedures.safety.durability import (
     imports_asynchronously,
     should_acknowledge,
 )
+from services.recovery.core.procedures.safety.variables import choose_durable_values
 from services.shared.mysql.option_file import option_lines, permitted
 from services.shared.registry.policy import Durability
 from services.shared.replication.readiness import why_without_log
@@ -40,7 +41,7 @@ _WEEK_S: Final = 7 * 86_400
 
 def build_required_options(situation: Situation, server: Instance) -> dict[str, str]:
     """Return all options that a server without `SET PERSIST` must have in its option file, by name."""
-    options = {"read_only": "ON", "log_slave_updates": "ON", "sync_binlog": "1", "innodb_flush_log_at_trx_commit": "1"}
+    options = {"read_only": "ON", "log_slave_updates": "ON", **choose_durable_values(situation.cluster, server)}
     # For any other server, this line would rename the log, and the old files would be lost.
     if not server.has_binary_log:
         options["log_bin"] = "binlog"
@@ -49,10 +50,6 @@ def build_required_options(situation: Situation, server: Instance) -> dict[str, 
     # A replica that logs statements cannot follow a source that has restarted with ROW, so an operator must plan that.
     if not any(member.has_binary_log and member.binlog_format == "STATEMENT" for member in situation.servers):
         options["binlog_format"] = "ROW"
-    if (
-        server.traits.has_gtid_positions and not situation.cluster.upstreams
-    ):  # An import may use the cluster's GTID domain.
-        options["gtid_strict_mode"] = "ON"
     return options | build_options_for_every_role(situation, server)
 
 
