@@ -111,8 +111,13 @@ async def test_shows_waiting_commits(servers: RealServers) -> None:
 
 
 async def test_kill_ends_wait(servers: RealServers) -> None:
-    ending = send("a", op.KillSessions(), op.SetSemiSync(source=False))
+    ending = Cause("a", Event.KILL_APPLICATIONS), Send("a", op.SetSemiSync(source=False))
     await check_difference(servers, "kill_ends_wait", *WAITING_COMMIT, *ending)
+
+
+async def test_a_kill_by_primacy_ends_no_wait(servers: RealServers) -> None:
+    ending = send("a", op.KillSessions(), op.SetSemiSync(source=False))
+    await check(servers, *WAITING_COMMIT, *ending)
 
 
 async def test_a_commit_waits_after_an_interruption_of_the_wait(servers: RealServers) -> None:
@@ -298,7 +303,7 @@ async def test_a_fence_with_a_waiting_commit(servers: RealServers) -> None:
             *send("a", op.KillSessions(), op.SetSemiSync(source=False)),
         )
     else:
-        fence = (Send("a", op.RefuseAllWrites()),)
+        fence = send("a", op.RefuseAllWrites(), op.InterruptWait(), op.RefuseAllWrites())
     await check(servers, *WAITING_COMMIT, *fence, Write("a", 3), Write("a", 5, privileged=True))
 
 

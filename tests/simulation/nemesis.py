@@ -744,7 +744,7 @@ class Nemesis:
 
     async def kill_sessions(self, primary: Server) -> None:
         """Kill the sessions of applications, as a proxy does after a timeout. MariaDB completes their commits."""
-        primary.kill_applications()
+        primary.kill_applications_hard()
 
     async def restore_group(self, _: Server) -> None:
         """Back up a node now. When the fault ends, lose all nodes, restore that backup, and switch recoveries on."""

@@ -47,10 +47,10 @@ from services.recovery.execute.adapter import Adapter, Threads
 from services.recovery.execute.commits import why_no_commits
 from services.recovery.execute.fence import is_still_stalled
 from services.recovery.execute.rebuild import donor_account
-from services.recovery.execute.session import Session
+from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, Session
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.slots import IdleSessions, SessionSlot
-from services.recovery.execute.unacknowledged import CountsBeforeFences
+from services.recovery.execute.unacknowledged import CountsAtFences
 from services.recovery.execute.verify import verify
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, TimeLimit, is_back_before, is_transient
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
@@ -109,7 +109,7 @@ class StepExecutor:
         self._slots: dict[InstanceKey, SessionSlot] = {}
         self._idle = IdleSessions(adapter.session, adapter.threads("idle", _IDLE_THREADS))
         self._waiting: list[Session] = []
-        self._counts = CountsBeforeFences()
+        self._counts = CountsAtFences()
         self._fence_connection = replace(
             settings.connection, connect_timeout=settings.fence_timeout, read_timeout=settings.fence_timeout
         )
@@ -174,7 +174,7 @@ class StepExecutor:
             planned = wanted() if writable and session.holds_lock else None
             spares_commits = planned is not None and planned[0].kind is StepKind.KILL
             if planned is not None and not (spares_commits and session.wait_cause() is WaitCause.SEMI_SYNC):
-                self._counts.read(session, instance)
+                self._counts.forget_if_open(session, instance)
                 self._lock_out(session, *planned)
             state = session.read_server(instance)
             if state.stalled and not is_still_stalled(session, state):
@@ -194,9 +194,11 @@ class StepExecutor:
             for operation in step.operations:
                 session.send_at_once(operation, guard, self._settings.limits.lock_out)
         except (LeaseLost, MysqlError) as problem:  # The fence that follows does this as well.
-            log.warning("recovery.not_locked_out", extra={"instance": str(session.key), "problem": str(problem)})
-        else:
-            log.info("recovery.locked_out", extra={"instance": str(session.key)})
+            # After a lock wait timeout, the clients are locked out, and only `read_only` is missing.
+            if not isinstance(problem, MysqlError) or problem.number != LOCK_WAIT_TIMEOUT:
+                log.warning("recovery.not_locked_out", extra={"instance": str(session.key), "problem": str(problem)})
+                return
+        log.info("recovery.locked_out", extra={"instance": str(session.key)})
 
     def _keep(self, session: Session) -> None:
         slot = self._slot(session.key)
@@ -311,8 +313,12 @@ class StepExecutor:
         """Run a command. The result of a fence that no failover waits for gets the count of unacknowledged commits."""
         if not isinstance(work.command, FenceCommand) or work.command.urgent:
             return _run(work)
-        count, result = self._counts.read(work.session, work.instance), _run(work)
-        return replace(result, unacknowledged=count) if isinstance(result, FenceResult) else result
+        self._counts.forget_if_open(work.session, work.instance)
+        read_count = partial(self._counts.read, work.session, work.instance)
+        result = _run(replace(work, before_release=read_count))
+        if not isinstance(result, FenceResult) or result.reading is None:
+            return result
+        return replace(result, unacknowledged=read_count())
 
     def _longest(self, command: Command) -> timedelta | None:
         """Return the longest time of a step that others wait for, whose server may have reason to delay them."""

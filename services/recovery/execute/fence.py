@@ -1,18 +1,14 @@
 """Makes a primary read-only without acknowledging a commit that its replicas may lack. Runs in a thread.
 
-On MySQL, `super_read_only` waits for commits that wait for a semi-synchronous acknowledgement, and those continue to
-wait even if their sessions are killed. Only switching semi-synchronous replication off ends them, which reports success
-to every client that is still connected. `offline_mode` does not keep privileged clients from reconnecting. So:
+`read_only` waits for commits that wait for a semi-synchronous acknowledgement, and those continue to wait although
+their sessions are killed. `waiting_commits.py` ends them.
 
-1. `super_read_only = ON` is sent. The rest happens on other sessions, and only if it stays pending.
-2. The global read lock is requested. Every new write queues behind the request. The pending statement would not do
-   for that: it releases its own lock between setting `read_only` and `super_read_only`, and privileged writes pass.
-3. The sessions of applications are killed. No client is then left with a write in progress.
-4. Only then is the wait interrupted. The commits end, the pending statement completes, and the queued writes fail.
-   The wait is never left off on a writable server, so the proof by semi-sync holds wherever the fence is cut short.
+On MySQL, `super_read_only = ON` is sent first. The rest happens on other sessions, and only if it stays pending.
+Neither `offline_mode` nor that statement keeps privileged clients out meanwhile: it releases its own lock between
+setting `read_only` and `super_read_only`.
 
-On MariaDB a killed session stops waiting, and one statement does everything: see `RefuseAllWrites`. Privileged sessions
-can override it, so the global read lock is kept as well. A server without that lock is judged by its own position.
+On MariaDB, one statement does everything unless commits wait: see `RefuseAllWrites`. Privileged sessions can override
+it, so the global read lock is kept as well. A server without that lock is judged by its own position.
 
 Nothing ends a commit that waits for the disk, so such a server cannot be made read-only. Its clients are disconnected
 and locked out instead, and a later fence does the rest.
@@ -20,9 +16,8 @@ and locked out instead, and a later fence does the rest.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
@@ -36,7 +31,6 @@ from services.recovery.core.model.operations import (
     Operations,
     RefuseWriteTransactions,
     SetOfflineMode,
-    SetReadLock,
     SetReadOnly,
     SetSemiSync,
 )
@@ -52,11 +46,17 @@ from services.recovery.execute.privileged_clients import (
 )
 from services.recovery.execute.session import Ahead, Session
 from services.recovery.execute.waiting import polls
+from services.recovery.execute.waiting_commits import (
+    MAX_PENDING,
+    describe_pending,
+    disconnect_clients,
+    send_pending,
+    writes_queued,
+)
 from services.recovery.execute.work import (
     AnyWork,
     StepFailed,
     Work,
-    application_sessions,
     describe,
     end_application_sessions,
     keep_read_lock,
@@ -69,11 +69,7 @@ from services.shared.topology.server import WaitCause
 
 _GRACE: Final = timedelta(milliseconds=100)
 """How long a fence lets running statements end by themselves."""
-_MAX_PENDING: Final = timedelta(seconds=2.5)
-"""How long `super_read_only` may stay pending after that; a fence has 5 s in all."""
 _RELEASE_EVERY_S: Final = 0.05
-_LOCK_TIMEOUT: Final = timedelta(seconds=10)
-"""Much longer: the lock request must not expire while commits are acknowledged without replicas."""
 
 
 def fence(work: Work[FenceCommand]) -> StepResult:
@@ -211,8 +207,7 @@ def _lock_out(work: AnyWork) -> FenceResult:
 
 
 def _why_not_locked_out(work: AnyWork) -> str:
-    clients = {client.id for client in application_sessions(work)}
-    survivors = _writers_among(work, {client for client in clients if not work.session.kill(client, work.guard)})
+    _, survivors = disconnect_clients(work)
     return f"session {survivors[0]} may be writing, and primacy's account may not end it" if survivors else ""
 
 
@@ -233,14 +228,14 @@ def _send(work: AnyWork, operation: Operation) -> int:
 
 
 def force_read_only(work: AnyWork, grace: timedelta) -> int:
-    """Make a MySQL server read-only; return how many sessions were killed because it still waited after `grace`.
+    """Make a server read-only; return how many sessions were killed because it still waited after `grace`.
 
     Raises:
         StatementFailed: It is still writable, and its commits wait for replicas as before.
         LeaseLost, MysqlError: See `Session.send`.
     """
     work.session.take(work.guard)
-    with _pending(work, SetReadOnly(True), grace) as pending:
+    with send_pending(work, SetReadOnly(True), grace) as pending:
         if work.adapter.wait(pending, grace.total_seconds()):
             pending.result()
             return 0
@@ -250,23 +245,18 @@ def force_read_only(work: AnyWork, grace: timedelta) -> int:
 
 def _end_writes(work: AnyWork, pending: Future[None], pending_id: int) -> int:
     """End the writes that a pending `super_read_only` waits for, or else cancel it; return the number of kills."""
-    deadline_s = monotonic_s() + _MAX_PENDING.total_seconds()
+    deadline_s = monotonic_s() + MAX_PENDING.total_seconds()
     waits = work.session.read_semi_sync(work.instance).semi_sync.source_enabled
-    with _writes_queued(work) if waits else nullcontext(False) as queued:
-        clients = {client.id for client in application_sessions(work)}
-        killed = {client for client in clients if work.session.kill(client, work.guard)}
-        survivors = _writers_among(work, clients - killed)
+    with writes_queued(work) if waits else nullcontext(False) as queued:
+        killed, survivors = disconnect_clients(work)
         if queued and not survivors:
             _release_commits(work, pending, deadline_s)
         if work.adapter.wait(pending, max(deadline_s - monotonic_s(), 0)) and pending.exception() is None:
-            return len(killed)
+            return killed
     if pending.done():
         pending.result()
     work.send(Kill((pending_id,), whole_session=False), work.limits.fence_statement)
-    problem = "the statements of killed sessions have not ended yet"
-    if survivors:
-        problem = f"session {survivors[0]} may be writing: primacy's account needs SYSTEM_USER to end it"
-    raise StatementFailed(str(work.session.key), 0, problem)
+    raise StatementFailed(str(work.session.key), 0, describe_pending(work, survivors))
 
 
 def _release_commits(work: AnyWork, pending: Future[None], deadline_s: float) -> None:
@@ -274,37 +264,3 @@ def _release_commits(work: AnyWork, pending: Future[None], deadline_s: float) ->
     while not pending.done() and monotonic_s() < deadline_s:
         work.send(InterruptWait())
         work.adapter.wait(pending, _RELEASE_EVERY_S)
-
-
-@contextmanager
-def _writes_queued(work: AnyWork) -> Iterator[bool]:
-    """Request the global read lock for the length of a block; yield whether new writes are known to queue."""
-    with (
-        work.companion() as barrier,
-        _pending(replace(work, session=barrier), SetReadLock(True)) as request,
-    ):
-
-        def is_in_place() -> bool:
-            if request.done():
-                return request.exception() is None
-            return any(client.id == barrier.connection_id and client.awaits_lock for client in work.clients())
-
-        yield any(is_in_place() for _ in polls(work.limits.fence_statement))
-        work.session.kill(barrier.connection_id, work.guard)
-
-
-def _pending(
-    work: AnyWork, operation: Operation, grace: timedelta = timedelta()
-) -> AbstractContextManager[Future[None]]:
-    """Send an operation that waits for a lock, for the length of a block."""
-    timeout = grace + _LOCK_TIMEOUT
-    work.limit_lock_waits(timeout)
-    return work.pending(operation, grace + work.limits.fence_statement, timeout)
-
-
-def _writers_among(work: AnyWork, connection_ids: set[int]) -> list[int]:
-    """Return those sessions that may be committing, or could commit although new writes queue."""
-    if not connection_ids:
-        return []
-    active = {client.id for client in work.clients() if not client.is_idle and not client.is_queued}
-    return sorted(connection_ids & (active | work.session.uncommitted()))

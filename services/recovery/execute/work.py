@@ -5,7 +5,7 @@ The session checks the lease before every changing statement; waiting and readin
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
@@ -18,6 +18,7 @@ from services.recovery.core.model.operations import (
     ChangeSource,
     ConnectUpstream,
     EndRescue,
+    InterruptWait,
     KeepReadLock,
     KillSessions,
     Operation,
@@ -44,6 +45,7 @@ from services.recovery.execute.adapter import Adapter
 from services.recovery.execute.session import Ahead, Client, Session
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.waiting import polls
+from services.recovery.execute.waiting_commits import awaits_lock, disconnect_clients, interrupt_wait, refuse_all_writes
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.instance import Instance
@@ -75,13 +77,18 @@ class StepFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Work[CommandT_co: Command]:
-    """One command on one server, with what it needs."""
+    """One command on one server, with what it needs.
+
+    Attributes:
+        before_release: Called before a statement that ends the commits which wait for a replica.
+    """
 
     command: CommandT_co
     session: Session
     guard: LeaseGuard
     settings: ExecutorSettings
     adapter: Adapter
+    before_release: Callable[[], object] = lambda: None
 
     @property
     def limits(self) -> StepLimits:
@@ -177,7 +184,11 @@ class Work[CommandT_co: Command]:
             then_read = (*then_read, Ahead.START_ACCOUNT, Ahead.LOCK_OUT)
         if isinstance(operation, SetReadLock):
             self.session.has_state = True
+        if isinstance(operation, InterruptWait) or operation == SetSemiSync(source=False):
+            self.before_release()
         match operation:
+            case RefuseAllWrites():
+                refuse_all_writes(self, operation, bound or self.limits.statement)
             case KillSessions():
                 end_application_sessions(self)
             case KeepReadLock():
@@ -393,8 +404,12 @@ def keep_read_lock(work: AnyWork) -> bool:
         for attempt, _ in enumerate(polls(bound)):
             if work.session.lock_keeper() == keeper.connection_id:
                 return True
-            if attempt:  # New writes queue behind the request; a commit before it may wait for a replica.
-                end_application_sessions(work)
+            # New writes queue behind the request; a commit before it may wait for a replica.
+            if attempt:
+                are_queued = awaits_lock(work, keeper.connection_id)
+                _, survivors = disconnect_clients(work)
+                if are_queued and not survivors:
+                    interrupt_wait(work)
     return False
 
 

@@ -127,5 +127,5 @@ def _kill_idle_on_mariadb(sessions: Sequence[tuple[int, int]]) -> str:
     idle = f"SELECT id FROM information_schema.processlist WHERE command = 'Sleep' AND (id, query_id) IN ({pairs})"  # noqa: S608
     return (
         "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1094 BEGIN END;"
-        f" FOR found IN ({idle}) DO KILL found.id; END FOR; END"
+        f" FOR found IN ({idle}) DO KILL SOFT found.id; END FOR; END"
     )

@@ -6,8 +6,8 @@ applies to administrators, like `super_read_only` of MySQL.
 `read_only` does not apply to accounts with READ_ONLY ADMIN (before 10.11: SUPER). Setting it waits for all running
 commits, including those that wait for a semi-synchronous acknowledgement. So two steps that wait for nothing come
 first: `tx_read_only` makes all new sessions read-only, whatever their privileges, and all existing sessions are killed.
-A commit whose session is killed while it waits is not acknowledged to its client. The server executes all of this in
-one statement: in a test, 20 clients that reconnected at once could not write in between.
+The kills are `SOFT`: they disconnect the clients, and end no wait. The server executes all of this in one statement: in
+a test, 20 clients that reconnected at once could not write in between.
 
 `tx_read_only` also applies to the applier from its next start, and each session keeps the value with which it started.
 So it is disabled before a server replicates or accepts writes; sessions that have started in the meantime are killed.
@@ -84,17 +84,20 @@ _END_SESSIONS: Final = (
     "FOR found IN (SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND command <> 'Daemon'"
     " AND command NOT LIKE 'Binlog Dump%'"
     " AND user NOT IN ('system user', 'event_scheduler', SUBSTRING_INDEX(USER(), '@', 1)))"
-    " DO KILL found.id; END FOR"
+    " DO KILL SOFT found.id; END FOR"
 )
 """Sessions of applications. A session may have ended already (1094), or killing it may need more privileges (1095)."""
 _END_OWN_WRITES: Final = (
     "FOR found IN (SELECT id FROM information_schema.processlist WHERE user = SUBSTRING_INDEX(USER(), '@', 1)"
-    " AND (state LIKE 'Waiting for semi-sync ACK%' OR info LIKE 'REPLACE %')) DO KILL found.id; END FOR"
+    " AND (state LIKE 'Waiting for semi-sync ACK%' OR info LIKE 'REPLACE %')) DO KILL SOFT found.id; END FOR"
 )
-"""Write probes, if discovery shares the account: one waits for a replica, and those of other nodes for its row.
-
-They are killed last. A commit may wait on behalf of its whole group, whose clients would see success when it ends.
-"""
+"""Write probes, if discovery shares the account: one waits for a replica, and those of other nodes for its row."""
+_REQUIRE_NO_WAIT: Final = (
+    "IF EXISTS (SELECT 1 FROM information_schema.processlist WHERE command = 'Killed'"
+    " AND state LIKE 'Waiting for semi-sync ACK%') THEN"
+    " SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'commits wait for a replica'; END IF"
+)
+"""Commits of privileged clients can wait on a server that has `read_only` already."""
 _BEGIN: Final = "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1094, 1095 BEGIN END;"
 
 _INIT_APPLIER: Final = "'SET GLOBAL tx_read_only = OFF, SESSION tx_read_only = OFF'"
@@ -146,6 +149,8 @@ def lock_out(read_only: str, *, replicates: bool = False) -> str:
     exceptions. `init_slave` could be set, but `ADMIT` would then fail, and the server could neither replicate nor be
     promoted.
 
+    With semi-sync, `read_only` might wait for ever. So the statement then ends with a lock wait timeout (1205) instead.
+
     Args:
         read_only: The statement that sets `read_only`.
         replicates: The fence stays while the server replicates, so no start of its applier may lift it.
@@ -155,4 +160,7 @@ def lock_out(read_only: str, *, replicates: bool = False) -> str:
         f"SET GLOBAL tx_read_only = ON; SET GLOBAL init_slave = IF({_HAS_NO_OWN_INIT}, {init}, @@GLOBAL.init_slave);"
     )
     new_sessions = f"BEGIN DECLARE EXIT HANDLER FOR 1227 BEGIN END; {binding} END"
-    return f"{_BEGIN} {new_sessions}; {_END_SESSIONS}; {_END_OWN_WRITES}; {read_only}; END"
+    # Directly within a compound statement, the server ignores `SET STATEMENT`.
+    at_once = f"EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 0 FOR {read_only}'; {_REQUIRE_NO_WAIT}"
+    last = f"IF @@GLOBAL.rpl_semi_sync_master_enabled THEN {at_once}; ELSE {read_only}; END IF"
+    return f"{_BEGIN} {new_sessions}; {_END_SESSIONS}; {_END_OWN_WRITES}; {last}; END"

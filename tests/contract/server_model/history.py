@@ -51,6 +51,7 @@ class Event(enum.Enum):
     START = enum.auto()
     PURGE = enum.auto()
     KILL_APPLIER = enum.auto()
+    KILL_APPLICATIONS = enum.auto()
     KILL_PENDING_OPERATIONS = enum.auto()
 
 

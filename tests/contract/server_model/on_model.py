@@ -80,6 +80,8 @@ class _ModelServers:
                 server.start()
             case Cause(event=Event.PURGE):
                 server.data.purge()
+            case Cause(event=Event.KILL_APPLICATIONS):
+                server.kill_applications_hard()
             case Cause(event=Event.KILL_APPLIER):
                 server.channel.kill_waiting_applier()
             case Cause(event=Event.KILL_PENDING_OPERATIONS):

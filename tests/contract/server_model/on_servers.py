@@ -149,7 +149,8 @@ class RealServers:
         server = self._fleet[action.server]
         match action:
             case Send(operation=op.KillSessions()):
-                await self._kill_sessions(server, self._fleet.credentials.app, self._administrator)
+                verb = "KILL SOFT" if server.flavor is Flavor.MARIADB else "KILL"
+                await self._kill_sessions(server, self._fleet.credentials.app, self._administrator, verb=verb)
                 self._statements[index] = _Statement(action, outcome=Outcome.DONE)
             case Send() | Write():
                 if isinstance(action, Write) and action.large:
@@ -168,6 +169,8 @@ class RealServers:
             case Cause(event=Event.PURGE):
                 await server.execute("FLUSH NO_WRITE_TO_BINLOG BINARY LOGS", timeout_s=_PATIENCE_S)
                 await eventually(partial(_purge, server), within=_PATIENCE_S, message="old binary logs are purged")
+            case Cause(event=Event.KILL_APPLICATIONS):
+                await self._kill_sessions(server, self._fleet.credentials.app, self._administrator)
             case Cause(event=Event.KILL_APPLIER):
                 await _kill(server, [row["id"] for row in await _query(server, _COORDINATORS)])
             case Cause(event=Event.KILL_PENDING_OPERATIONS):
@@ -189,9 +192,11 @@ class RealServers:
         if server is self._fleet.primary:
             await self._slow_link.heal()
 
-    async def _kill_sessions(self, server: LabInstance, *accounts: Account) -> None:
+    async def _kill_sessions(self, server: LabInstance, *accounts: Account, verb: str = "KILL") -> None:
         users = {account.user for account in accounts}
-        await _kill(server, [row["Id"] for row in await _query(server, "SHOW PROCESSLIST") if row["User"] in users])
+        await _kill(
+            server, [row["Id"] for row in await _query(server, "SHOW PROCESSLIST") if row["User"] in users], verb
+        )
 
     def _execute(self, statement: _Statement) -> None:
         """Run in a thread."""
@@ -352,10 +357,10 @@ async def _query(server: LabInstance, sql: str) -> list[dict[str, Any]]:
     return await server.query(sql, timeout_s=_PATIENCE_S)
 
 
-async def _kill(server: LabInstance, connection_ids: Sequence[int | None]) -> None:
+async def _kill(server: LabInstance, connection_ids: Sequence[int | None], verb: str = "KILL") -> None:
     for connection_id in filter(None, connection_ids):
         with suppress(pymysql.MySQLError):  # It has ended already.
-            await server.execute(f"KILL {connection_id}", timeout_s=_PATIENCE_S)
+            await server.execute(f"{verb} {connection_id}", timeout_s=_PATIENCE_S)
 
 
 async def _has_no_replicas(server: LabInstance) -> bool:

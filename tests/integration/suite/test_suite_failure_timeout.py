@@ -83,7 +83,7 @@ async def test_only_io_threads_that_would_wait_for_a_vanished_primary_are_killed
         fleet.primary.vanish()
         await assert_failed_over(suite, fleet, fleet.primary)
     for replica, (io_thread,) in zip(fleet.replicas, io_threads, strict=True):
-        kills = await replica.query(f"SELECT 1 FROM mysql.general_log WHERE argument = 'KILL {io_thread['id']}'")
+        kills = await replica.query(f"SELECT 1 FROM mysql.general_log WHERE argument = 'KILL SOFT {io_thread['id']}'")
         assert len(kills) == (flavor is Flavor.MARIADB and replica.version.startswith("10."))
 
 

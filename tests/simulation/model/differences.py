@@ -18,7 +18,8 @@ class Release:
             `test_binds_administrators`.
         shows_waiting_commits: Its position includes the commits that wait for an acknowledgement. See
             `test_shows_waiting_commits`.
-        kill_ends_wait: A killed session stops waiting for an acknowledgement. See `test_kill_ends_wait`.
+        kill_ends_wait: A plain `KILL`, which primacy never sends, ends a wait for an acknowledgement. See
+            `test_kill_ends_wait`.
         shutdown_acknowledges: A normal shutdown reports success to the clients of waiting commits. See
             `test_shutdown_acknowledges`.
         falls_back_at_once: If it is not to wait without replicas, it reports a fallback as soon as it lacks them. See

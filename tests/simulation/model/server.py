@@ -297,6 +297,14 @@ class Server:
             session.kill()
         return open_count
 
+    def kill_applications_hard(self) -> None:
+        """Kill them with a plain `KILL`, as people and proxies do."""
+        self.kill_applications()
+        if self.release.kill_ends_wait:
+            for session in self.sessions:
+                session.has_left_wait |= session.is_application
+            self.world.changed()
+
     def holders(self, lock: Lock | None = None) -> list[Session]:
         """Return the sessions that hold a lock, or any lock."""
         return [session for session in self.sessions if session.lock is not None and lock in (None, session.lock)]
@@ -470,7 +478,7 @@ class Server:
                 self.sessions.append(session)
 
         def has_ended() -> bool:
-            is_killed = session is not None and session.is_killed and self.release.kill_ends_wait
+            is_killed = session is not None and session.has_left_wait
             is_released = count not in self.waiting_commits or not (variables.source_enabled and self.semi_sync_on)
             return self._is_acknowledged(count) or is_released or is_killed
 

@@ -55,6 +55,7 @@ class Session:
         awaits_commits: Its request for the global read lock, or for `read_only`, waits for running commits.
         has_executor_lock: It holds the named lock of recovery's executors.
         on_end: Called when the server ends it.
+        has_left_wait: A plain `KILL` has ended its wait for a replica.
         has_seen_shutdown: The server has ended it with error 1053.
         activity: Number of statements that it has received; `is_executing` while one runs.
         is_cloning: It runs a clone, so it stays with its lock even after its client has left.
@@ -74,6 +75,7 @@ class Session:
     awaits_commits: bool = False
     has_executor_lock: bool = False
     is_killed: bool = False
+    has_left_wait: bool = False
     has_seen_shutdown: bool = False
     activity: int = 0
     is_executing: bool = False
@@ -93,6 +95,10 @@ class Session:
     @property
     def is_application(self) -> bool:
         return self.account in (Account.APPLICATION, Account.PRIVILEGED)
+
+    @property
+    def waits_for_replica(self) -> bool:
+        return self.waiting is not None and self.waiting[0] is WaitCause.SEMI_SYNC
 
     async def read[T](self, look: Callable[[], T], timeout_s: float) -> T:
         """Return what a function sees at the server, in one round trip; or raise `MysqlError`."""

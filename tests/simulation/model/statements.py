@@ -18,7 +18,7 @@ from tests.simulation.model.session import UNPRIVILEGED, Session
 APPLIER_ID: Final = 0
 """The connection ID of every applier."""
 _MUST_STOP, _NOT_CONFIGURED, _NO_SUCH_SESSION, _NO_SUCH_CHANNEL = 3081, 1200, 1094, 3074
-_UNKNOWN_LOG: Final = 1373
+_UNKNOWN_LOG, _LOCK_WAIT_TIMEOUT = 1373, 1205
 
 
 async def apply(session: Session, operation: op.Operation) -> None:
@@ -31,7 +31,11 @@ async def apply(session: Session, operation: op.Operation) -> None:
             server.kill_applications()
             for own in [other for other in server.sessions if other.account is session.account and other.waiting]:
                 own.kill()
+            if variables.source_enabled and not variables.read_only and server.commit_count:
+                raise StatementFailed(str(server.key), _LOCK_WAIT_TIMEOUT, "Lock wait timeout exceeded")
             await server.set_read_only(session, read_only=True)
+            if any(other.is_killed and other.waits_for_replica for other in server.sessions):
+                raise StatementFailed(str(server.key), _LOCK_WAIT_TIMEOUT, "commits wait for a replica")
         case op.SetReadOnly(read_only=read_only, administrators=administrators):
             await server.set_read_only(session, read_only=read_only, administrators=administrators is not False)
         case op.PersistReadOnly():

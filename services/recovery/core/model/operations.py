@@ -273,7 +273,7 @@ def _format_value(value: object) -> str:
 
 
 class InterruptWait(SetSemiSync, frozen=True, tag="InterruptWait"):
-    """MySQL: acknowledges the waiting commits to their clients, while later ones still wait.
+    """Acknowledges the waiting commits to their clients, while later ones still wait.
 
     It is one statement, so a connection that is lost cannot leave the wait off. A commit whose thread wakes up only
     after the statement continues to wait, so it may have to be repeated.
@@ -965,14 +965,20 @@ class KillSessions(Operation, frozen=True, tag="KillSessions"):
 
 
 class Kill(Operation, frozen=True, tag="Kill"):
-    """Kills sessions, or only their statements. If a session has already ended, the remaining ones are still killed."""
+    """Kills sessions, or only their statements. If a session has already ended, the remaining ones are still killed.
+
+    A commit that waits for semi-sync continues to wait. On MariaDB that takes `SOFT`: one session waits for its whole
+    commit group there, and a plain `KILL` of it reports success to the other clients. No order of plain kills avoids
+    that, because any session may lead the next group.
+    """
 
     repeatable: ClassVar[bool] = False
     connection_ids: tuple[int, ...]
     whole_session: bool = True
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        verb = "KILL" if self.whole_session else "KILL QUERY"
+        verb = "KILL SOFT" if dialect.mariadb else "KILL"
+        verb = verb if self.whole_session else f"{verb} QUERY"
         return tuple(f"{verb} {connection_id:d}" for connection_id in self.connection_ids)
 
 

@@ -305,6 +305,6 @@ def end_statement(key: InstanceKey, settings: ConnectionSettings, connection_id:
         side.open()
         holder = side.query(_HOLDER)[0]["holder"]
         if holder is not None and int(holder) == connection_id:
-            side.query(f"KILL QUERY {connection_id:d}")
+            side.query(*Kill((connection_id,), whole_session=False).sql(side.dialect))
     finally:
         side.close()

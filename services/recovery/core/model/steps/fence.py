@@ -107,7 +107,7 @@ class FenceResult(StepResult):
         was_shut_down: Whether MySQL was shut down normally after its last own transaction. None if unknown.
         was_waiting: Whether the semi-sync wait was enabled when the fence began. None if it was not read.
         log_end: The end of the binary log, if the server has not written since its start. None if it was not read.
-        unacknowledged: MariaDB's count from before primacy ended any session there. None if it was not read.
+        unacknowledged: MariaDB's count from when its clients had been disconnected. None if it was not read.
         still_written: Accounts with more privileges can still write there.
         refused: The server is alive, and has refused the connection or a statement.
         locked_out: The server is not read-only, because it cannot commit. But its clients are disconnected and locked
@@ -159,13 +159,12 @@ def fence_operations(instance: Instance, *, commits_wait: bool = False) -> Opera
         refusal = RefuseAllWrites(administrators=instance.super_read_only), KillSessions()
         is_applying = any(channel.is_applying for channel in instance.channels)
         needs_lock = not instance.super_read_only and (instance.overrides_fence or not is_applying)
-        # The applier may be waiting for semi-sync replicas that have left, and `read_only` waits for the applier. So
-        # if that is known, or after a failed attempt, the fence disables semi-sync. It locks out the clients first, so
-        # that none of them sees a waiting commit succeed.
+        # The applier may be waiting for semi-sync replicas that have left, and would then wait again with each
+        # transaction. So if that is known, or after a failed attempt, the fence disables semi-sync. It locks out the
+        # clients first, so that none of them sees a waiting commit succeed.
         must_end_wait = (commits_wait or instance.is_partly_fenced) and instance.semi_sync.source_enabled
-        end_of_wait = RefuseWriteTransactions(), KillSessions(), SetSemiSync(source=False)
-        release = end_of_wait if must_end_wait and (is_applying or instance.upstreams) else ()
-        return (*release, *refusal, *((KeepReadLock(),) if needs_lock else ()))
+        release = (SetSemiSync(source=False),) if must_end_wait and (is_applying or instance.upstreams) else ()
+        return (*refusal, *release, *((KeepReadLock(),) if needs_lock else ()))
     if not instance.semi_sync.source_enabled:
         return SetReadOnly(True), KillSessions()
     return SetOfflineMode(True), SetReadOnly(True), KillSessions(), SetSemiSync(source=False), SetOfflineMode(False)

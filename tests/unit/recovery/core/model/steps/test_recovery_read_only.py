@@ -27,7 +27,7 @@ from tests.support.recovery.topologies import mariadb_primary, mariadb_replica, 
 )
 def test_server_is_made_read_only_no_less_than_it_is(instance: Instance, sent: str) -> None:
     assert refuse_writes(instance).sql(dialect_of(instance)) == (sent,)
-    assert fence_step(instance).statements[0].removesuffix("; END").endswith(sent)
+    assert fence_step(instance).statements[0].removesuffix("; END IF; END").endswith(sent)
 
 
 def test_block_of_a_mariadb_primary_binds_every_account_and_is_undone_whole() -> None:
