@@ -58,6 +58,7 @@ type reading struct {
 	uptime     time.Duration
 	// serverUUID is empty on MariaDB.
 	serverUUID string
+	serverID   string
 	origin     origin
 	// replicates is also false if it is unknown: MySQL shows it only for a semi-synchronous replica.
 	replicates bool
@@ -86,6 +87,19 @@ func (r reading) isAheadOf(other reading) bool {
 		}
 	}
 	return false
+}
+
+// hasWritesOf reports whether it is known to have all transactions that another server has originated.
+func (r reading) hasWritesOf(other reading) bool {
+	known := lastNumbersOf(r.gtids)
+	for server, number := range lastNumbersOf(other.gtids) {
+		_, serverID, _ := strings.Cut(server, "-")
+		isOwn := server == other.serverUUID || other.serverUUID == "" && serverID == other.serverID
+		if isOwn && number > known[server] {
+			return false
+		}
+	}
+	return len(known) > 0
 }
 
 // lastNumbersOf returns the highest number of each server, in "uuid:1-5:tag:7,…" or "domain-server-number,…".
@@ -170,9 +184,9 @@ func choosePrimary(last *lastPrimary, readings []reading) (*lastPrimary, error) 
 	}
 	chosen := &lastPrimary{endpoint: server.endpoint, time: server.time, members: members}
 	if last != nil {
-		chosen.replaced = last.replaced
+		chosen.replaced = slices.DeleteFunc(slices.Clone(last.replaced), func(other string) bool { return other == server.endpoint })
 		if readings[0].err != nil { // A primary that has not been seen read-only may still be writable when it returns.
-			chosen.replaced = append(slices.Clone(last.replaced), last.endpoint)
+			chosen.replaced = append(chosen.replaced, last.endpoint)
 		}
 	}
 	return chosen, nil
@@ -196,7 +210,7 @@ func whyNotPrimary(server reading, last *lastPrimary, readings []reading) string
 		return "it is another server than the last primary at that address"
 	case server.isGalera:
 		return ""
-	case slices.Contains(last.replaced, server.endpoint):
+	case slices.Contains(last.replaced, server.endpoint) && !hasTakenRoleBack(server, last, readings):
 		return "it was replaced, and has not rejoined"
 	case server.origin == originStatement:
 		return ""
@@ -210,6 +224,21 @@ func whyNotPrimary(server reading, last *lastPrimary, readings []reading) string
 		return hasRestarted
 	}
 	return whyUnsure(server, last.time, readings)
+}
+
+// hasTakenRoleBack reports whether a former primary has rejoined since the last answer, and was promoted again.
+func hasTakenRoleBack(server reading, last *lastPrimary, readings []reading) bool {
+	demoted := readings[0]
+	if demoted.err != nil || demoted.isWritable || !server.hasWritesOf(demoted) || server.origin == originStart {
+		return false
+	}
+	if demoted.replicates {
+		return !server.isAlone
+	}
+	// MySQL hides asynchronous replication. But a primary that is read-only without a restart has been demoted, and its
+	// successor is among the servers.
+	isComplete := !slices.ContainsFunc(readings, func(other reading) bool { return other.err != nil })
+	return demoted.serverUUID != "" && isComplete && demoted.hasRunSince(last.time) && !last.writesClosed
 }
 
 // whyUnsure relies on this: a server that was promoted after a moment would be writable, unless it has restarted too.
@@ -259,6 +288,7 @@ func readServer(ctx context.Context, endpoint string, connection driver.QueryerC
 		time:       began,
 		uptime:     time.Duration(uptime) * time.Second,
 		serverUUID: values["server_uuid"],
+		serverID:   values["server_id"],
 		replicates: isOn("slaves_running") || isOn("rpl_semi_sync_replica_status") || isOn("rpl_semi_sync_slave_status"),
 		isGalera:   isOn("wsrep_ready"),
 	}

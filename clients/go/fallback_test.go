@@ -20,9 +20,9 @@ func TestChoosePrimary(t *testing.T) {
 			Closed            bool
 		}
 		Readings []struct {
-			Endpoint, Identity, UUID, Origin, Replicas, GTIDs string
-			Silent, Writable, Replicates, Galera              bool
-			Uptime                                            time.Duration
+			Endpoint, Identity, UUID, ID, Origin, Replicas, GTIDs string
+			Silent, Writable, Replicates, Galera                  bool
+			Uptime                                                time.Duration
 		}
 	}
 	data, err := os.ReadFile("../testdata/fallback.json")
@@ -49,6 +49,7 @@ func TestChoosePrimary(t *testing.T) {
 					time:            now,
 					uptime:          cmp.Or(server.Uptime, 1000) * time.Second,
 					serverUUID:      server.UUID,
+					serverID:        server.ID,
 					origin:          origins[server.Origin],
 					replicates:      server.Replicates,
 					isGalera:        server.Galera,

@@ -93,7 +93,9 @@ func (s *streams) watch(ctx context.Context, node string) error {
 		transport = credentials.NewTLS(s.config.TLS)
 	}
 	// HTTPS_PROXY is meant for the internet. Nodes are reached directly, like the databases.
-	channel, err := grpc.NewClient(node, grpc.WithTransportCredentials(transport), grpc.WithNoProxy())
+	// For a service config, gRPC would first wait for a TXT record from DNS, even if /etc/hosts has the node.
+	channel, err := grpc.NewClient(node,
+		grpc.WithTransportCredentials(transport), grpc.WithNoProxy(), grpc.WithDisableServiceConfig())
 	if err != nil {
 		return err
 	}

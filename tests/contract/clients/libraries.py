@@ -123,6 +123,8 @@ class Libraries:
             **{"nodes": list(nodes), "fallback": [getattr(server, "endpoint", server) for server in fallback]},
             **{"wait_s": PATIENT_S, "addresses": {}, "max_lag_s": 0, **others},
         }
+        # The services set variables of gRPC when they are imported, and an application has none of them.
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("GRPC_")}
         applications = []
         with contextlib.ExitStack() as processes:
             for library in LIBRARIES:
@@ -132,7 +134,7 @@ class Libraries:
                         *self._programs[library],
                         json.dumps(settings),
                         cwd=ROOT,
-                        env={**os.environ, "HOME": str(home), "XDG_CACHE_HOME": ""},
+                        env={**environment, "HOME": str(home), "XDG_CACHE_HOME": ""},
                         stdin=asyncio.subprocess.PIPE,
                         stdout=asyncio.subprocess.PIPE,
                         stderr=errors,

@@ -131,6 +131,16 @@ async def test_start_never_goes_back_to_an_older_epoch(fleet, libraries, node):
         await applications.reach(old)
 
 
+async def test_start_finds_a_primary_that_has_taken_its_role_back(fleet, libraries, node):
+    nodes, primary, replica = [node.endpoint], fleet.primary, fleet["r1"]
+    node.publish(replica.endpoint, epoch=2, revision=2, former=primary.endpoint)
+    await libraries.remember(fleet, nodes, replica)
+    node.is_failing = True
+    await primary.execute(READ_ONLY, WRITABLE)
+    async with libraries.started(fleet, nodes, fallback=fleet, wait_s=20) as applications:
+        await applications.reach(primary)
+
+
 async def test_libraries_read_each_others_cache_and_ignore_a_bad_one(fleet, libraries, node):
     nodes, primary = [node.endpoint], fleet.primary
     node.publish(primary.endpoint, epoch=1, revision=1)

@@ -9,6 +9,7 @@ from typing import Any, Self
 
 import grpc
 from primacy.consensus.v1 import primary_pb2, primary_pb2_grpc
+from primacy.recovery.v1 import replica_pb2, replica_pb2_grpc
 
 
 class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
@@ -17,6 +18,8 @@ class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
     Attributes:
         stream_count: Streams that were opened.
         is_failing: Streams fail, each with another message.
+        replicas: The endpoints that `WatchReplicas` repeats; None = it is silent.
+        replica_reports: How often it has sent them.
     """
 
     def __init__(self, *, repeats: bool = False) -> None:
@@ -24,11 +27,14 @@ class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
         self._repeats = repeats
         self.stream_count = 0
         self.is_failing = False
+        self.replicas: list[str] | None = None
+        self.replica_reports = 0
         self._changed = threading.Condition()
         self._response: primary_pb2.WatchPrimaryResponse | None = None
-        self._threads = ThreadPoolExecutor(8)
+        self._threads = ThreadPoolExecutor(32)
         self._server = grpc.server(self._threads)
         primary_pb2_grpc.add_PrimaryServiceServicer_to_server(self, self._server)
+        replica_pb2_grpc.add_ReplicaServiceServicer_to_server(self, self._server)
         self.endpoint = f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
 
     def __enter__(self) -> Self:
@@ -92,7 +98,16 @@ class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
             sent = response
             yield response
 
+    def WatchReplicas(self, request: Any, context: Any) -> Iterator[replica_pb2.WatchReplicasResponse]:
+        while context.is_active():
+            if (endpoints := self.replicas) is not None:
+                replicas = [{"endpoint": endpoint} for endpoint in endpoints]
+                yield replica_pb2.WatchReplicasResponse(route={"replicas": replicas, "read_from_primary": True})
+                self.replica_reports += 1
+            with self._changed:
+                self._changed.wait(0.1)
+
     def GetPrimary(self, request: Any, context: Any) -> Any:
         raise NotImplementedError
 
-    ListPrimaries = WatchPrimaries = GetPrimary
+    ListPrimaries = WatchPrimaries = GetReplicas = GetPrimary

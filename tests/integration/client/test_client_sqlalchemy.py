@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 
 import pytest
 from primacy.client import PrimaryFollower
-from primacy.client.sqlalchemy import PrimaryChanged, follow_primary
-from sqlalchemy import create_engine, text
+from primacy.client.sqlalchemy import PrimaryChanged, follow_primary, follow_replicas
+from sqlalchemy import create_engine, event, text
 from sqlalchemy.exc import OperationalError
 
 from lab import Flavor, Lab
@@ -72,6 +73,40 @@ async def test_login_after_the_deadline_of_a_drain_needs_a_writable_primary(
         await fleet.primary.execute("SET GLOBAL read_only = ON")
         with pytest.raises(OperationalError, match="read-only for a switchover"):
             engine.connect()
+
+
+@pytest.mark.mariadb
+async def test_read_survives_a_node_that_ends_its_silence_during_the_login(lab: Lab) -> None:
+    fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    primary, replica = fleet
+    loop = asyncio.get_running_loop()
+    with ScriptedPrimaryService(repeats=True) as node, PrimaryFollower("shop", [node.endpoint]) as follower:
+        node.publish(primary.endpoint, epoch=1, revision=1)
+        node.replicas = [replica.endpoint]
+        engine = create_engine(application_url(fleet))
+        follow_replicas(engine, follower)
+
+        def read_port() -> int:
+            with engine.connect() as connection:
+                return connection.scalar(PORT)
+
+        def end_silence(connection, entry) -> None:
+            if connection.port != primary.port:
+                return
+            node.replicas, wanted = [replica.endpoint], node.replica_reports + 3
+            reported = eventually(lambda: node.replica_reports >= wanted, within=30)
+            asyncio.run_coroutine_threadsafe(reported, loop).result()
+
+        async def has_logged_in_again() -> bool:
+            await asyncio.to_thread(read_port)
+            return node.replicas is not None
+
+        assert read_port() == replica.port
+        node.replicas = None
+        event.listen(engine, "connect", end_silence)
+        await eventually(has_logged_in_again, within=30)
+        assert await asyncio.to_thread(read_port) == replica.port
+        engine.dispose()
 
 
 @pytest.mark.mysql

@@ -24,6 +24,7 @@ def reading_of(server):
         time_s=100,
         uptime_s=server.get("uptime", 1000),
         server_uuid=server.get("uuid", ""),
+        server_id=server.get("id", ""),
         was_opened={"start": False, "statement": True, "unknown": None}[server.get("origin", "start")],
         replicates=server.get("replicates", False),
         is_galera=server.get("galera", False),

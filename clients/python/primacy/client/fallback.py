@@ -60,6 +60,7 @@ class Reading:
     time_s: float
     uptime_s: int
     server_uuid: str = ""
+    server_id: str = ""
     was_opened: bool | None = None
     replicates: bool = False
     is_galera: bool = False
@@ -75,6 +76,15 @@ class Reading:
         """Return whether it has replicated a transaction that another server lacks."""
         known, replicated = _last_numbers_of(other.gtids), _last_numbers_of(self.replicated_gtids)
         return any(number > known.get(server, 0) for server, number in replicated.items() if server != self.server_uuid)
+
+    def has_writes_of(self, other: Reading) -> bool:
+        """Return whether it is known to have all transactions that another server has originated."""
+        known = _last_numbers_of(self.gtids)
+        for server, number in _last_numbers_of(other.gtids).items():
+            is_own = server == other.server_uuid if other.server_uuid else server.partition("-")[2] == other.server_id
+            if is_own and number > known.get(server, 0):
+                return False
+        return bool(known)
 
 
 def _last_numbers_of(gtids: str) -> dict[str, int]:
@@ -143,8 +153,9 @@ def choose_primary(last: LastPrimary | None, readings: Readings) -> LastPrimary:
         raise Undecided(f"only {endpoint} is writable, but {problem}")
     if last is None:
         return LastPrimary(endpoint, reading.time_s, members=tuple(readings))
-    # A primary that has not been seen read-only may still be writable when it returns.
-    replaced = last.replaced if readings.get(last.endpoint) else (*last.replaced, last.endpoint)
+    replaced = tuple(server for server in last.replaced if server != endpoint)
+    if not readings.get(last.endpoint):  # It has not been seen read-only, so it may still be writable when it returns.
+        replaced += (last.endpoint,)
     return LastPrimary(endpoint, reading.time_s, members=tuple(readings), replaced=replaced)
 
 
@@ -160,7 +171,7 @@ def _why_not_primary(endpoint: str, reading: Reading, last: LastPrimary | None, 
         return "it is another server than the last primary at that address"
     if reading.is_galera:
         return ""
-    if endpoint in last.replaced:
+    if endpoint in last.replaced and not _has_taken_role_back(reading, last, readings):
         return "it was replaced, and has not rejoined"
     if reading.was_opened:
         return ""
@@ -170,6 +181,19 @@ def _why_not_primary(endpoint: str, reading: Reading, last: LastPrimary | None, 
         return ""
     knows_others = last.members or any(not other or other.identity != reading.identity for other in readings.values())
     return _why_unsure(reading, last.time_s, readings) if knows_others else _RESTARTED
+
+
+def _has_taken_role_back(reading: Reading, last: LastPrimary, readings: Readings) -> bool:
+    """Return whether a former primary has rejoined since the last answer, and was promoted again."""
+    demoted = readings.get(last.endpoint)
+    if demoted is None or demoted.is_writable or not reading.has_writes_of(demoted) or reading.was_opened is False:
+        return False
+    if demoted.replicates:
+        return not reading.is_alone
+    # MySQL hides asynchronous replication. But a primary that is read-only without a restart has been demoted, and its
+    # successor is among the servers.
+    is_complete = None not in readings.values()
+    return bool(demoted.server_uuid) and is_complete and demoted.has_run_since(last.time_s) and not last.writes_closed
 
 
 def _why_unsure(restarted: Reading, time_s: float, readings: Readings) -> str:
@@ -207,6 +231,7 @@ def read_server(connection: Any) -> Reading:
         time_s=time_s,
         uptime_s=int(values["uptime"]),
         server_uuid=values.get("server_uuid", ""),
+        server_id=values.get("server_id", ""),
         was_opened=origins[0][0] in ("DYNAMIC", "SQL") if origins else None,
         replicates=any(values.get(name, "0") not in ("0", "OFF") for name in signs_of_replica),
         is_galera=values.get("wsrep_ready") == "ON",

@@ -18,6 +18,8 @@ _POOL: Final = "primacy_pool"
 """The same for the number of pools that had been dropped when it was requested."""
 _IS_NEW: Final = "primacy_is_new"
 """The same for a connection that has not been checked out yet."""
+_IS_REPLACEMENT: Final = "primacy_is_replacement"
+"""Key in `record_info`, which outlives the connection: this checkout has already rejected one."""
 
 
 class PrimaryChanged(Exception):
@@ -98,14 +100,18 @@ def _route_engine(engine: Engine, connector: Connector | ReplicaConnector) -> No
             entry.invalidate()
 
     def replace_if_unusable(dbapi_connection: object, entry: ConnectionPoolEntry, proxy: object) -> None:
-        # The route is checked again after the ping, which may have waited for a primary that hangs.
+        assert entry.record_info is not None
         route, is_new = entry.info.get(_ROUTE), entry.info.pop(_IS_NEW, False)
+        if entry.record_info.pop(_IS_REPLACEMENT, False) and is_new:
+            return  # After a second rejection, SQLAlchemy raises `InvalidRequestError`. The server was fit just now.
+        # The route is checked again after the ping, which may have waited for a primary that hangs.
         if not (
             route is not None
             and connector.accepts_work(route)
             and (is_new or connector.is_usable(dbapi_connection, route, engine.dialect.do_ping))
             and connector.is_current(route)
         ):
+            entry.record_info[_IS_REPLACEMENT] = True
             raise exc.DisconnectionError("the server has changed, or the connection is lost")
 
     def refuse_if_outdated(connection: Connection, *details: object) -> None:

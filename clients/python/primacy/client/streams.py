@@ -7,6 +7,8 @@ import errno
 import ipaddress
 import logging
 import os
+import re
+import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -22,11 +24,12 @@ SILENCE_S: Final = 3.0
 """Nodes send a message every second. An older one no longer counts as confirmed."""
 _FIRST_PAUSE_S: Final = 0.05
 _MAX_PAUSE_S: Final = 1.0
+_HAS_PROXY: Final = bool(os.environ.get("grpc_proxy"))  # noqa: SIM112
 _CHANNEL_OPTIONS: Final = (
     # Channels share connections by default, so a new channel would reuse a dead one.
     ("grpc.use_local_subchannel_pool", 1),
     # `http_proxy` is meant for the internet. Only `grpc_proxy`, which gRPC prefers to it, is meant for the nodes.
-    ("grpc.enable_http_proxy", int(bool(os.environ.get("grpc_proxy")))),  # noqa: SIM112
+    ("grpc.enable_http_proxy", int(_HAS_PROXY)),
 )
 
 
@@ -76,9 +79,29 @@ class Nodes:
             raise ValueError("a token is sent only over TLS or to loopback; pass `tls`")
 
     def open_channel(self, node: str) -> grpc.Channel:
+        """Return a new channel, or raise `OSError`."""
+        target = _resolve(node)
+        authority = () if target == node else (("grpc.default_authority", node),)  # TLS verifies this name.
         if self.tls is None:
-            return grpc.insecure_channel(node, _CHANNEL_OPTIONS)
-        return grpc.secure_channel(node, self.tls.credentials(), _CHANNEL_OPTIONS)
+            return grpc.insecure_channel(target, (*_CHANNEL_OPTIONS, *authority))
+        return grpc.secure_channel(target, self.tls.credentials(), (*_CHANNEL_OPTIONS, *authority))
+
+
+def _resolve(node: str) -> str:
+    """Return a target with the addresses of a node, from the system's resolver; or raise `socket.gaierror`.
+
+    gRPC's own resolver waits for DNS even if /etc/hosts has the name. `GRPC_DNS_RESOLVER` would change that, but for
+    all channels of the application, and only if it is set before their first use.
+    """
+    named = re.fullmatch(r"([\w.-]+):(\d+)", node)
+    if named is None or _HAS_PROXY:  # A proxy resolves the name itself.
+        return node
+    try:
+        hosts = [str(entry[4][0]) for entry in socket.getaddrinfo(named[1], None, type=socket.SOCK_STREAM)]
+    except UnicodeError:
+        raise socket.gaierror(socket.EAI_NONAME, "it is not a host name") from None
+    # A target has addresses of one family. gRPC connects to a mapped address with IPv4.
+    return "ipv6:" + ",".join(f"[{host if ':' in host else '::ffff:' + host}]:{named[2]}" for host in hosts)
 
 
 class Streams:
@@ -132,8 +155,9 @@ class Streams:
             self._closed.set()
             for call in self._calls.values():
                 call.cancel()
+        deadline_s = time.monotonic() + SILENCE_S  # Nothing interrupts a thread that waits for DNS.
         for thread in self._threads:
-            thread.join()
+            thread.join(max(deadline_s - time.monotonic(), 0))
 
     def _follow(self, node: str) -> None:
         pause_s = _FIRST_PAUSE_S
@@ -142,6 +166,8 @@ class Streams:
                 with self._nodes.open_channel(node) as channel:
                     while self._watch(node, channel):
                         pause_s = _FIRST_PAUSE_S
+            except socket.gaierror as error:
+                self._report(node, f"cannot resolve its name: {error.strerror}")
             except OSError as error:
                 self._report(node, f"cannot read {error.filename}: {error.strerror}")
             self._closed.wait(pause_s)
