@@ -1,4 +1,4 @@
-"""Runs an application with each client library, side by side, so that both meet the very same situation."""
+"""Runs an application with each client library, side by side, so that all meet the very same situation."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ import sys
 from pathlib import Path
 
 from lab.eventually import eventually
-from tests.contract.tools import ROOT
 
-LIBRARIES = ("python", "go")
+LIBRARIES = ("python", "go", "asyncio", "django")
 PATIENT_S = 90
 """The wait of an application that is expected to get a connection, also on a busy machine."""
 _ROW_IDS = itertools.count(1)
@@ -104,8 +103,9 @@ class Applications:
 class Libraries:
     """Starts applications. Those of one library share a home directory, and so the default cache."""
 
-    def __init__(self, go_program, directory):
-        self._programs = {"python": (sys.executable, Path(__file__).with_name("application.py")), "go": (go_program,)}
+    def __init__(self, go_program, directory, python=sys.executable):
+        application = Path(__file__).with_name("application.py")
+        self._programs = {library: (python, application, library) for library in LIBRARIES} | {"go": (go_program,)}
         self._directory = directory
 
     def cache_of(self, library):
@@ -133,7 +133,7 @@ class Libraries:
                     process = await asyncio.create_subprocess_exec(
                         *self._programs[library],
                         json.dumps(settings),
-                        cwd=ROOT,
+                        cwd=self._directory,
                         env={**environment, "HOME": str(home), "XDG_CACHE_HOME": ""},
                         stdin=asyncio.subprocess.PIPE,
                         stdout=asyncio.subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""Both client libraries, with real nodes and servers."""
+"""The client libraries, with real nodes and servers."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def test_failover_and_a_start_without_nodes_that_has_missed_it(lab, librar
             await ended_recovery(suite, old)
             new = await assert_failed_over(suite, fleet, old)
             assert {reply.get("port") for both in replies for reply in both.values()} == {new.port}, replies
-            assert [reply["epoch"] for reply in (await applications.call("primary")).values()] == [2, 2]
+            assert {reply["epoch"] for reply in (await applications.call("primary")).values()} == {2}
 
             suite.node(1).kill()
             await applications.lose_nodes()

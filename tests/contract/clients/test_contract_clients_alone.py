@@ -1,4 +1,4 @@
-"""Both client libraries with real servers, and a scripted node: rare answers, and what happens without any."""
+"""The client libraries with real servers, and a scripted node: rare answers, and what happens without any."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ async def test_start_finds_a_primary_that_has_taken_its_role_back(fleet, librari
     node.publish(replica.endpoint, epoch=2, revision=2, former=primary.endpoint)
     await libraries.remember(fleet, nodes, replica)
     node.is_failing = True
-    await primary.execute(READ_ONLY, WRITABLE)
+    await primary.execute(READ_ONLY, WRITABLE, "INSERT INTO app.writes (id) VALUES (0)")
     async with libraries.started(fleet, nodes, fallback=fleet, wait_s=20) as applications:
         await applications.reach(primary)
 
@@ -146,7 +146,7 @@ async def test_libraries_read_each_others_cache_and_ignore_a_bad_one(fleet, libr
     node.publish(primary.endpoint, epoch=1, revision=1)
     await libraries.remember(fleet, nodes, primary)
     node.is_failing = True
-    first, second = files = libraries.cache_files()
+    first, second, *_ = files = libraries.cache_files()
     content = first.read_text()
     shutil.copy(second, first)
     second.write_text(content)
@@ -166,7 +166,9 @@ async def test_libraries_read_each_others_cache_and_ignore_a_bad_one(fleet, libr
 
     node.is_failing = False
     await libraries.remember(fleet, nodes, primary)
-    assert [json.loads(file.read_text())["response"] for file in files] == [json.loads(content)["response"]] * 2
+    assert [json.loads(file.read_text())["response"] for file in files] == [json.loads(content)["response"]] * len(
+        files
+    )
 
 
 async def test_cache_that_cannot_be_written_is_only_a_warning(fleet, libraries, node):

@@ -2,6 +2,7 @@
 
 `PrimaryFollower` receives the primary from the nodes. `Connector` opens database connections to it, also while no node
 responds, and `ReplicaConnector` opens those for reads. `primacy.client.sqlalchemy` connects an engine to either.
+`primacy.client.asyncio` has the same for an event loop, and `primacy.client.django` is a database backend.
 """
 
 from primacy.client.connector import Connector

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
-from primacy.client.connector import DEFAULT_WAIT_S, Connector
+from primacy.client.asyncio import open_connection
+from primacy.client.connector import DEFAULT_WAIT_S, Connector, Route
 from primacy.client.follower import NoPrimary, PrimaryFollower
+from primacy.client.logins import RESPONSE_S, Login
 from primacy.client.replicas import DEFAULT_MAX_LAG_S, ReplicaConnector
 from sqlalchemy import Connection, Dialect, Engine, event, exc
 from sqlalchemy.pool import ConnectionPoolEntry, Pool
+from sqlalchemy.util import await_, greenlet_spawn
+lazy from sqlalchemy.ext.asyncio import AsyncEngine  # It needs greenlet.
 
 _ROUTE: Final = "primacy_route"
 """Key in the `info` of a connection: the route on which it was opened."""
@@ -27,14 +34,14 @@ class PrimaryChanged(Exception):
 
 
 def follow_primary(
-    engine: Engine,
+    engine: Engine | AsyncEngine,
     follower: PrimaryFollower,
     *,
     fallback: Sequence[str] = (),
     wait_s: float = DEFAULT_WAIT_S,
     addresses: Mapping[str, tuple[str, int]] | None = None,
 ) -> None:
-    """Connect a new engine to the current primary instead of the host and port of its URL. Not for asyncio engines.
+    """Connect a new engine to the current primary instead of the host and port of its URL. It may be asynchronous.
 
     A checkout pings its connection, and waits through a switchover or a failover. After `wait_s`, it raises
     `OperationalError`, or `NoPrimary` if no node has responded since the start. `Connector` describes the arguments.
@@ -47,7 +54,7 @@ def follow_primary(
 
 
 def follow_replicas(
-    engine: Engine,
+    engine: Engine | AsyncEngine,
     follower: PrimaryFollower,
     *,
     max_lag_s: float = DEFAULT_MAX_LAG_S,
@@ -64,7 +71,36 @@ def follow_replicas(
     _route_engine(engine, ReplicaConnector(primary, max_lag_s=max_lag_s))
 
 
-def _route_engine(engine: Engine, connector: Connector | ReplicaConnector) -> None:
+class _InLoop:
+    """A connector for an asynchronous engine. SQLAlchemy runs its events in greenlets, which can wait for the loop."""
+
+    def __init__(self, connector: Connector | ReplicaConnector) -> None:
+        self._connector = connector
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def open(self, login: Login, *, closes_itself: bool) -> tuple[Any, Route]:
+        self._loop = asyncio.get_running_loop()
+        return await_(open_connection(self._connector, login, greenlet_spawn, closes_itself=closes_itself))
+
+    def is_usable(self, connection: Any, route: Route, ping: Callable[[Any], object]) -> bool:
+        """Limit the check, because aiomysql has no timeout for a server that hangs."""
+        with contextlib.suppress(TimeoutError):
+            check = greenlet_spawn(self._connector.is_usable, connection, route, ping)
+            return await_(asyncio.wait_for(check, RESPONSE_S))
+        return False
+
+    def on_drop(self, listener: Callable[[], object]) -> None:
+        self._connector.on_drop(partial(self._call_soon, listener))
+
+    def _call_soon(self, listener: Callable[[], object]) -> None:
+        """Only the loop of a connection can close it."""
+        if self._loop is not None and not self._loop.is_closed():
+            asyncio.run_coroutine_threadsafe(greenlet_spawn(listener), self._loop)
+
+
+def _route_engine(given: Engine | AsyncEngine, connector: Connector | ReplicaConnector) -> None:
+    engine = given if isinstance(given, Engine) else given.sync_engine
+    adapted = _InLoop(connector) if engine.dialect.is_async else connector
     dropped_count, has_connections = 0, False
     dropped = weakref.WeakSet[Pool]()
 
@@ -77,7 +113,7 @@ def _route_engine(engine: Engine, connector: Connector | ReplicaConnector) -> No
 
         pool_number = dropped_count
         try:
-            connection, route = connector.open(login, closes_itself=True)
+            connection, route = adapted.open(login, closes_itself=True)
         except NoPrimary as error:
             if connector.follower.staleness_s is None:
                 raise
@@ -108,7 +144,7 @@ def _route_engine(engine: Engine, connector: Connector | ReplicaConnector) -> No
         if not (
             route is not None
             and connector.accepts_work(route)
-            and (is_new or connector.is_usable(dbapi_connection, route, engine.dialect.do_ping))
+            and (is_new or adapted.is_usable(dbapi_connection, route, engine.dialect.do_ping))
             and connector.is_current(route)
         ):
             entry.record_info[_IS_REPLACEMENT] = True
@@ -125,4 +161,4 @@ def _route_engine(engine: Engine, connector: Connector | ReplicaConnector) -> No
     event.listen(engine, "before_cursor_execute", refuse_if_outdated)
     event.listen(engine, "commit", refuse_if_outdated)
     event.listen(engine, "checkin", close_if_dropped)
-    connector.on_drop(drop_pool)
+    adapted.on_drop(drop_pool)
