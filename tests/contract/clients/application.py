@@ -123,7 +123,7 @@ def describe_primary(follower):
 
 
 def describe_error(error):
-    """aiomysql has the error of the socket only as the cause of its own."""
+    """Return a message with the error of the socket, which aiomysql keeps only as the cause of its own."""
     cause = getattr(error, "orig", error).__cause__
     return f"{error} {os.strerror(cause.errno)}" if isinstance(cause, ConnectionError) and cause.errno else str(error)
 
