@@ -34,7 +34,7 @@ Cells = tuple[Cell, ...]
 DEFAULT_DURABILITY_LINES: Final = (
     line("By default, each commit will wait for a replica, so that a failover loses no write. The price:"),
     line("  - a round trip for each commit;"),
-    line("  - a pause of 5 to 7 s when the last replica fails;"),
+    line("  - a pause of under 1 s when the last replica ends, and about 3 s if it is silent;"),
     line("  - a restarted server stays read-only until a node opens it."),
     line("To accept lost writes instead: primacy policy set fleet --durability async --reason WHY"),
 )

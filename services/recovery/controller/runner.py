@@ -23,7 +23,7 @@ from services.recovery.core.model.errors import LeaseLost, TooLateToCancel
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
-from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.model.steps.catalogue import resolve_handlers
 from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.procedures.engine.lease import LeaseGuard, add_clock_drift_ns, to_nanoseconds
@@ -191,7 +191,8 @@ class RecoveryRunner:
     async def _register(self, block_period: timedelta, policy_revision: int, notes: Sequence[MemberRecord]) -> Actions:
         snapshot, recovery = self._newest.snapshot(), self.machine.recovery
         failed = snapshot.instances.get(recovery.failed)
-        if failed is not None and recovery.change is None:
+        # A degradation reads no replica, and has a session at the primary already.
+        if failed is not None and recovery.change is None and recovery.kind is not RecoveryKind.DEGRADE:
             valid = responding(snapshot.direct_replicas(failed.key))
             self.node.executor.prepare(failed, valid, self._guard.token)
             self._prepared = {replica.key for replica in valid}

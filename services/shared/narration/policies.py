@@ -66,11 +66,20 @@ def describe_policy_change(before: Registry, after: Registry, scope: Scope, name
 def _describe_price(policy: Policy, durability: Durability) -> str:
     if policy.may_degrade:
         return (
-            f"{_PRICES[durability]}; commits continue after {value_text(policy.degrade_after)} without a replica; until"
+            f"{_PRICES[durability]}; commits continue {_describe_delay(policy)} without a replica; until"
             " one has caught up, new writes have only one copy, and a failover needs the primary's agent"
         )
     without_replica = "; without one, no commit completes; a failover that could lose an acknowledged write is refused"
     return _PRICES[durability] + without_replica * durability.is_strict
+
+
+def _describe_delay(policy: Policy) -> str:
+    return f"after {'at most ' if policy.has_default_delay else ''}{value_text(policy.degrade_after)}"
+
+
+def _get_shortest_wait(policy: Policy) -> timedelta:
+    """Return for how long commits wait at least before they continue without a replica."""
+    return timedelta() if policy.has_default_delay else policy.degrade_after or timedelta.max
 
 
 def _describe_value(policy: Policy, field: str, scope: Scope, *, is_own: bool) -> str:
@@ -93,9 +102,9 @@ def _find_lost_protection(old: Policy, new: Policy, name: str) -> Iterator[tuple
         yield "durability", f"Ends the {value_text(old_durability)} durability of {name}: {effect}"
     elif _rank_loss(new) > _rank_loss(old):
         yield "loss_rule", f"A failover of {name} may lose more transactions than before"
-    if old.is_strict and new.may_degrade and (new.degrade_after or timedelta()) < (old.degrade_after or timedelta.max):
-        delay = value_text(new.degrade_after)
-        yield "degrade_after", f"Commits of {name} continue after {delay} without a replica, and then have one copy"
+    if old.is_strict and new.may_degrade and _get_shortest_wait(new) < _get_shortest_wait(old):
+        delay = _describe_delay(new)
+        yield "degrade_after", f"Commits of {name} continue {delay} without a replica, and then have one copy"
     if old.fence_required and not new.fence_required:
         yield "fence_required", f"A failover of {name} no longer waits until the former primary is fenced"
     if old.mode is Mode.ACT and new.mode is not Mode.ACT:

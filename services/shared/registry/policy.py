@@ -65,6 +65,7 @@ class WithoutObservers(enum.Enum):
 
 
 DEFAULT_DEGRADE_AFTER: Final = timedelta(seconds=5)
+"""The delay that primacy advises for a policy that sets a strict durability."""
 _FAILURE_TIMEOUT: Final = timedelta(seconds=6)
 _STRICT_FAILURE_TIMEOUT: Final = timedelta(seconds=2.5)
 """The default under a strict durability, where a needless failover loses nothing. It outlasts two missed heartbeats,
@@ -164,6 +165,14 @@ class Policy:
         return self.is_strict and bool(self.degrade_after)
 
     @property
+    def has_default_delay(self) -> bool:
+        """Whether no policy sets `degrade_after` or a durability, so that commits wait only while that may help.
+
+        `degrade_after` is then the failure timeout, and only the upper limit.
+        """
+        return self.has_default_durability and "degrade_after" not in self.sources
+
+    @property
     def purges_logs(self) -> bool:
         return bool(self.purge_logs_older_than or self.max_log_size)
 
@@ -179,8 +188,7 @@ class Policy:
 
     def with_durability(self, durability: Durability) -> Policy:
         """Return the policy after an operator has set a durability, which does not inherit the default's delay."""
-        is_inherited = self.has_default_durability and "degrade_after" not in self.sources
-        delay = None if is_inherited else self.degrade_after
+        delay = None if self.has_default_delay else self.degrade_after
         return replace(self, durability=durability, degrade_after=delay, has_default_durability=False)
 
     def ignores(self, key: InstanceKey) -> str:
@@ -323,18 +331,20 @@ def _choose_default_values(state: pb.DurabilityState | None, sources: Mapping[st
     """
     if "loss_rule" in sources:
         return values_of(pb.Policy(durability=state.replaced_durability)) if state else {}
-    values = {"has_default_durability": True, "loss_rule": LossRule.LOSSLESS, "degrade_after": DEFAULT_DEGRADE_AFTER}
+    values = {"has_default_durability": True, "loss_rule": LossRule.LOSSLESS, "degrade_after": _STRICT_FAILURE_TIMEOUT}
     return values | ({"durability": Durability.STRICT} if state and state.strict else {})
 
 
 def _as_strict(policy: Policy) -> Policy:
     """Return a policy with the values that its strict durability implies."""
     timeout_source = policy.sources.get("failure_timeout")
+    failure_timeout = timeout_source.failure_timeout.ToTimedelta() if timeout_source else _STRICT_FAILURE_TIMEOUT
     return replace(
         policy,
         loss_rule=LossRule.LOSSLESS,
         max_lost_transactions=None,
-        failure_timeout=timeout_source.failure_timeout.ToTimedelta() if timeout_source else _STRICT_FAILURE_TIMEOUT,
+        failure_timeout=failure_timeout,
+        degrade_after=failure_timeout if policy.has_default_delay else policy.degrade_after,
         # Otherwise the next failover may leave no replica.
         rebuild_unacknowledged=policy.rebuild_unacknowledged or "rebuild_unacknowledged" not in policy.sources,
     )

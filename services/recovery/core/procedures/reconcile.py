@@ -42,6 +42,7 @@ from services.recovery.core.procedures.safety.default_durability import is_on_tr
 from services.recovery.core.procedures.safety.degradation import (
     are_received_commits_waiting,
     find_replicas_nearly_in_sync,
+    is_on_probation,
     is_still_degraded,
     why_interrupted,
 )
@@ -286,7 +287,9 @@ def _end_degradation_steps(situation: Situation, wait: SetSemiSync) -> Iterator[
     primary, wait_count = situation.primary, wait.replica_count or 1
     if not situation.policy.is_strict:
         yield _configure_step(primary, "end the degradation, because durability is not strict", EndDegradation())
-    elif wait.source and len(replicas := find_replicas_nearly_in_sync(situation)) >= wait_count:
+        return
+    replicas = find_replicas_nearly_in_sync(situation)
+    if wait.source and len(replicas) >= wait_count and not is_on_probation(situation):
         ending = EndDegradation(tuple(replica.key for replica in replicas[:wait_count]))
         yield _configure_step(primary, "wait for acknowledgements again, which ends the degradation", wait, ending)
 

@@ -682,7 +682,8 @@ def must_degrade(primary: Member, inputs: DecisionInput) -> bool:
 
     The acknowledgements are overdue, or depend on a replica that is being taken out of service.
     """
-    return inputs.cluster.policy.may_degrade and bool(why_degrade(inputs.situation(primary.key)))
+    changing = {step.instance for step in inputs.open.steps} if inputs.open else set()
+    return inputs.cluster.policy.may_degrade and bool(why_degrade(inputs.situation(primary.key), changing))
 
 
 def has_pending_rollback(primary: Member, _: DecisionInput) -> bool:

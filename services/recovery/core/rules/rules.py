@@ -145,8 +145,8 @@ OF_PRIMARY: Final = Table[Call](
          " sessions of that recovery.",
          PRIMARY, SAME, [conditions.has_pending_rollback, conditions.is_ready], effects.reopen_primary),
     Rule(Row.NO_REPLICA_ACKNOWLEDGES,
-         "With `--degrade-after`, primacy lets the primary commit without semi-sync once acknowledgements have been"
-         " missing for that long, or the last semi-sync replica is drained.",
+         "Acknowledgements are overdue, or the last semi-sync replica is drained. By default, or with"
+         " `--degrade-after`, primacy lets the primary commit without semi-sync.",
          PRIMARY, SAME + UNCONFIRMED, [conditions.must_degrade, conditions.is_uncontested], effects.degrade_primary),
     Rule(Row.OTHER_FINDING,
          "Any other finding, such as a dead intermediate primary, gets its recovery if the policy allows that.",

@@ -30,10 +30,10 @@ def policy_of(state=None, **values):
     return effective_policy(registry, "c1")
 
 
-def test_no_policy_means_strict_with_a_degradation_after_five_seconds():
+def test_no_policy_means_strict_with_a_degradation_after_the_failure_timeout():
     policy = policy_of(PROTECTED)
     assert (policy.durability, policy.loss_rule) == (Durability.STRICT, LossRule.LOSSLESS)
-    assert (policy.degrade_after, policy.failure_timeout) == (5 * SECOND, 2.5 * SECOND)
+    assert (policy.degrade_after, policy.failure_timeout) == (2.5 * SECOND, 2.5 * SECOND)
     assert policy.rebuild_unacknowledged
 
 

@@ -19,6 +19,7 @@ from functools import cached_property
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.model.cluster.classify import State, classify_member
+from services.recovery.core.model.cluster.commit_stalls import CommitStalls
 from services.recovery.core.model.cluster.drift import detect_local_write_drift, drift_of
 from services.recovery.core.model.cluster.means import NO_MEANS, Means
 from services.recovery.core.model.cluster.member import Member
@@ -59,6 +60,7 @@ class Cluster:
             before the commits that still await an acknowledgement.
         group_version: The feature level that is active on all primacy nodes; newer features must not be used.
         stall_times: Since when each source that uses semi-sync without a timeout has lacked acknowledgements.
+        commit_stalls: What the leader has seen of the commits of each strict primary, through its reserve session.
         restored: The record from a backup of primacy's state, without a primary; None once the cluster has a record.
         chosen_standby: The standby from which a plan may promote; empty = none.
         adopted: A member of a standby that an operator has promoted by hand, and that a plan may therefore choose.
@@ -79,6 +81,7 @@ class Cluster:
     previous_readings: Mapping[InstanceKey, Instance] = field(default_factory=dict)
     group_version: int = MAX_GROUP_VERSION
     stall_times: Mapping[InstanceKey, datetime] = field(default_factory=dict)
+    commit_stalls: Mapping[InstanceKey, CommitStalls] = field(default_factory=dict)
     restored: ClusterRecord | None = None
     chosen_standby: str = ""
     adopted: InstanceKey | None = None

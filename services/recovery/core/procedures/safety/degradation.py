@@ -14,6 +14,13 @@ intervene.
 operator switches the wait off, a replica deletes its relay log, or the group is restored from a backup. primacy records
 such an interruption before it repairs anything, and ends it in the same way.
 
+A `degrade_after` that an operator has set is a fixed delay. By default, commits wait only for a replica that may come:
+
+    every replica has ended or was stopped      at once
+    the server runs out of connections          at once
+    commits are stalled most of the time        at once; see `commit_stalls.py`
+    a replica is silent                         after the failure timeout
+
 Example of why the fact is committed first:
 
 1. The only replica db2 goes down at GTID 100, and the commits on db1 wait.
@@ -23,10 +30,12 @@ Example of why the fact is committed first:
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.cluster.cluster import Cluster
+from services.recovery.core.model.cluster.commit_stalls import CommitStalls
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import Degrade, EndDegradation
 from services.recovery.core.model.servers.positions import get_received, has_received
@@ -46,6 +55,8 @@ from services.shared.topology.key import InstanceKey
 
 _PROBE_INTERVAL: Final = timedelta(seconds=1)
 """The start of a semi-sync wait is estimated as the previous probe's time, so it can be early by this much."""
+_CONFIRMATION_TIME: Final = timedelta(milliseconds=200)
+"""How long acknowledgements must be missing although every replica seems gone. A firewall may refuse only this node."""
 
 
 def may_degrade(situation: Situation) -> bool:
@@ -147,23 +158,63 @@ def compute_stall_time(
     return previous_result or wait_start
 
 
-def compute_degrade_deadline(cluster: Cluster, primary: InstanceKey) -> datetime | None:
+def compute_degrade_deadline(
+    cluster: Cluster, primary: InstanceKey, changing: Collection[InstanceKey | None] = ()
+) -> datetime | None:
     """Return when to turn semi-sync off on a primary that gets no acknowledgements, by the policy's `degrade_after`.
 
     None if the primary does not lack acknowledgements, or the policy lets it wait forever. A cluster that is already
     recorded as degraded does not wait for `degrade_after` again.
+
+    Args:
+        changing: The servers that a running recovery changes. It may have stopped their replication for a moment.
     """
-    since, delay = cluster.stall_times.get(primary), cluster.policy.degrade_after
-    if since is None or delay is None or not cluster.policy.may_degrade:
+    policy, stalls = cluster.policy, _get_stalls(cluster, primary)
+    start_times = cluster.stall_times.get(primary), stalls.current.start_time if stalls.current else None
+    since = min(filter(None, start_times), default=None)
+    if since is None or policy.degrade_after is None or not policy.may_degrade:
         return None
-    return since if cluster.is_degraded else since + delay
+    if cluster.is_degraded:
+        return since
+    if policy.has_default_delay and (stalls.is_throttled or stalls.is_filling_server):
+        return since
+    if policy.has_default_delay and _are_replicas_gone(cluster, primary, changing):
+        return since + _CONFIRMATION_TIME
+    return since + policy.degrade_after
 
 
-def why_degrade(situation: Situation) -> str:
+def _get_stalls(cluster: Cluster, primary: InstanceKey) -> CommitStalls:
+    return cluster.commit_stalls.get(primary, CommitStalls())
+
+
+def _are_replicas_gone(cluster: Cluster, primary: InstanceKey, changing: Collection[InstanceKey | None]) -> bool:
+    """Return whether so many semi-sync replicas have ended or were stopped that no commit can complete."""
+    source = cluster.snapshot.at(primary)
+    remaining = [key for key in cluster.acknowledgers - {primary} if not _is_gone(cluster, key, changing)]
+    return source is not None and len(remaining) < source.semi_sync.wait_count
+
+
+def _is_gone(cluster: Cluster, key: InstanceKey, changing: Collection[InstanceKey | None]) -> bool:
+    replica = cluster.snapshot.at(key)
+    if replica is None:
+        return False
+    is_stopped = cluster.is_current(replica) and not replica.may_receive and key not in changing
+    return is_stopped or replica.reading.has_ended
+
+
+def is_on_probation(situation: Situation) -> bool:
+    """Return whether a degradation must last although a replica has caught up, because it has lagged a moment ago."""
+    degrade_time, stalls = situation.cluster.degrade_time, _get_stalls(situation.cluster, situation.primary.key)
+    if degrade_time is None or not situation.policy.has_default_delay:
+        return False
+    return stalls.is_on_probation(degrade_time, situation.now)
+
+
+def why_degrade(situation: Situation, changing: Collection[InstanceKey | None] = ()) -> str:
     """Return why the primary should stop waiting for semi-sync acknowledgements now; empty if it should not.
 
-    There are two reasons: draining a semi-sync replica leaves too few others, or acknowledgements have been missing for
-    longer than `degrade_after`.
+    There are two reasons: draining a semi-sync replica leaves too few others, or acknowledgements are overdue by
+    `compute_degrade_deadline`, which also explains `changing`.
     """
     primary, cluster, semi_sync = situation.primary, situation.cluster, situation.primary.semi_sync
     if not (may_degrade(situation) and semi_sync.source_enabled and cluster.is_in_place(primary)):
@@ -174,12 +225,16 @@ def why_degrade(situation: Situation) -> str:
         find_replicas_in_service(situation)
     ) < wait_count:
         return f"{min(leaving)} is drained, and no other replica could acknowledge commits"
-    if (deadline := compute_degrade_deadline(cluster, primary.key)) is None or situation.now < deadline:
+    deadline, stalls = compute_degrade_deadline(cluster, primary.key, changing), _get_stalls(cluster, primary.key)
+    if deadline is None or situation.now < deadline:
         return ""
+    if situation.policy.has_default_delay and stalls.is_throttled:
+        return "its commits have waited for a replica most of the time"
     # The server's count of waiting sessions can stay too high, so that an idle primary seems to wait.
     is_confirmed = (
         semi_sync.lacks_replicas
         or primary.commit_wait is not None
+        or stalls.current is not None
         or len(find_replicas_nearly_in_sync(situation)) < wait_count
     )
     return "too few replicas acknowledge its commits" if is_confirmed else ""
