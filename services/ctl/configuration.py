@@ -17,11 +17,14 @@ from services.consensus.settings import ConsensusSettings
 from services.ctl.settings import CtlSettings
 from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
+from services.recovery.core.model.hooks import RunProgram
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.config.configuration import ModelSources, read_settings, service_of, setting_keys
 from services.shared.runtime.config.nodes import NodeAddress
 from services.shared.runtime.config.settings import ServiceSettings
-from services.shared.runtime.config.sources import ConfigError, Given, InvalidSettings
+from services.shared.runtime.config.sources import ConfigError, Given, InvalidSettings, find_misnamed_drop_ins
+from services.shared.runtime.config.values import config_path
+from services.shared.runtime.programs import find_missing_program
 
 KINDS: Final[tuple[type[ServiceSettings], ...]] = (
     DiscoverySettings,
@@ -49,7 +52,7 @@ def configured_mode(environ: Mapping[str, str]) -> str:
 
 
 def mistakes(environ: Mapping[str, str]) -> list[ConfigError]:
-    """Return what would stop a service from starting, each mistake once."""
+    """Return what would stop a service from starting, and the files that would be skipped; each mistake once."""
     found: dict[tuple[str, str], ConfigError] = {}
     for kind in KINDS:
         try:
@@ -57,6 +60,8 @@ def mistakes(environ: Mapping[str, str]) -> list[ConfigError]:
                 found.setdefault((mistake.place, mistake.key or mistake.problem), mistake)
         except InvalidSettings as unreadable:
             return list(unreadable.mistakes)
+    if path := config_path(environ):
+        found |= {(mistake.place, ""): mistake for mistake in find_misnamed_drop_ins(path)}
     return sorted(found.values(), key=lambda mistake: (len(mistake.place), mistake.place))
 
 
@@ -76,6 +81,20 @@ def _mistakes_of(kind: type[ServiceSettings], environ: Mapping[str, str]) -> Ite
     if kind is not CtlSettings and (problem := settings.listener_problem(str(settings.address.bound(settings.bind)))):
         cause = given.get("tls_cert_file") or given.get("bind") or given["address"]
         yield ConfigError(cause.place, cause.key, problem)
+
+
+def list_missing_programs(environ: Mapping[str, str]) -> list[str]:
+    """Return a sentence for each hook whose program is missing on this host. That does not stop a service."""
+    try:
+        hooks = read_settings(RecoverySettings, environ).hooks.hooks
+    except InvalidSettings:  # `mistakes` reports that.
+        return []
+    return [
+        f"hook {hook.subject}: {missing} is missing or not executable; install it, or remove the hook"
+        for hook in hooks
+        if isinstance(hook.action, RunProgram)
+        and (missing := find_missing_program(hook.action.argv, hook.action.environment.get("PATH")))
+    ]
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,7 +33,7 @@ from services.shared.mysql.host_procedures import procedure_statements
 from services.shared.mysql.privileges import INSTALLED_READER_TASKS, INSTALLED_TASKS, Task
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, NodeAddress
-from services.shared.runtime.config.sources import DATA_DIR, DROP_IN_DIRECTORY, ConfigFile, merge_tables
+from services.shared.runtime.config.sources import DATA_DIR, DROP_IN_DIRECTORY, ConfigFile, merge_tables, resolve_path
 from services.shared.runtime.config.values import (
     CONFIG_VARIABLE,
     JOINED_FILE,
@@ -166,7 +166,7 @@ class NodeFiles:
         config_file = config_path_to_write(os.environ).absolute()
         written = _read(config_file) if config_file.exists() else tomlkit.document()
         drop_ins = ConfigFile.read_drop_ins(config_file).tables
-        configured = config_file.parent / (drop_ins.get("data_dir") or written.get("data_dir", DATA_DIR))
+        configured = resolve_path(drop_ins.get("data_dir") or written.get("data_dir", DATA_DIR), config_file.parent)
         return cls(config_file, configured if data_dir is None else data_dir.absolute(), written, drop_ins)
 
     @property
@@ -442,7 +442,7 @@ class NodeFiles:
         return merge_tables(tomllib.loads(tomlkit.dumps(config)), self.drop_ins)
 
     def _path(self, name: str | Path) -> Path:
-        return self.config_file.parent / name
+        return resolve_path(name, self.config_file.parent)
 
 
 def _read(file: Path) -> Config:

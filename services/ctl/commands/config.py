@@ -11,9 +11,9 @@ from typing import Annotated, TypedDict
 import typer
 
 from services.ctl.command import Output, command
-from services.ctl.configuration import Value, mistakes, values
+from services.ctl.configuration import Value, list_missing_programs, mistakes, values
 from services.ctl.failure import CtlError, Exit
-from services.ctl.text import Line, columns, good, indent, line, strong
+from services.ctl.text import Line, columns, good, indent, line, strong, warn
 from services.shared.runtime.config.sources import ConfigError
 from services.shared.runtime.config.values import CONFIG_FILE, CONFIG_VARIABLE, config_path, config_path_to_write
 from services.shared.runtime.private_files import GROUP_READABLE, replace_file
@@ -34,7 +34,10 @@ def _environment(file: Path | None) -> Mapping[str, str]:
 
 
 class Mistakes(TypedDict):
+    """`warnings` name the hooks whose programs are missing."""
+
     mistakes: Sequence[ConfigError]
+    warnings: Sequence[str]
 
 
 class Settings(TypedDict):
@@ -65,7 +68,8 @@ def check(output: Output[Mistakes], file: FileArgument = None) -> None:
         raise CtlError(f"{CONFIG_FILE} is missing or not accessible: name a file, or run this as root", Exit.NOT_FOUND)
     problems = mistakes(environ)
     lines = _mistake_lines(problems) or [line(good("no mistakes"), f" in {path or 'the variables'}")]
-    output.show(lines, {"mistakes": problems})
+    missing = list_missing_programs(environ)
+    output.show([*lines, *(line(warn(text)) for text in missing)], {"mistakes": problems, "warnings": missing})
     if problems:
         raise typer.Exit(int(Exit.REFUSED))
 
@@ -125,6 +129,7 @@ def import_file(
     sections = {
         "Not carried over:": columns([(strong(key), reason) for key, reason in translation.skipped.items()]),
         "Correct this in the file:": _mistake_lines(problems),
+        "These hooks would fail on this host:": list(map(line, list_missing_programs(_environment(target)))),
         "When the nodes run, set the policy:": list(map(line, translation.commands)),
     }
     lines = [line(good("wrote"), f" {target}; `primacy init` completes it")]

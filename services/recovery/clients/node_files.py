@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import re
-import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -16,31 +13,19 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.model.hooks import Hooks, RunProgram
 from services.recovery.health import group
-
-_INTERPRETER: Final = re.compile(r"#! *(?:/usr/bin/env +(?=\w))?([^ \t\n\0]+)")
-"""As for the kernel, the carriage return of a file with Windows line endings is a part of the name."""
+from services.shared.runtime.programs import find_missing_program
 
 
 def hook_problems(node: str, hooks: Hooks) -> Iterator[Condition]:
     """Yield a problem for each hook whose program cannot be started. No hook is called."""
     for hook in hooks.hooks:
         match hook.action:
-            case RunProgram((program, *_), environment) if "{" not in program:  # A placeholder has no value yet.
-                if missing := _missing_program(program, environment.get("PATH")):
+            case RunProgram(argv, environment):
+                if missing := find_missing_program(argv, environment.get("PATH")):
                     evidence = f"{missing}, the program of hook {hook.subject}, is missing or not executable on {node}"
                     yield group.report_not_ready("hook-missing", evidence, "install it, or remove the hook")
             case _:
                 pass
-
-
-def _missing_program(program: str, path: str | None) -> str:
-    """Return a program, or the interpreter in its first line, if that cannot be started; otherwise empty."""
-    if (file := shutil.which(program, path=path)) is None:
-        return program
-    with suppress(OSError), Path(file).open("rb") as script:
-        if match := _INTERPRETER.match(script.readline(256).decode(errors="replace")):
-            return "" if shutil.which(match[1], path=path) else repr(match[1])
-    return ""
 
 
 def expiry_times(chain_file: Path, authorities_file: Path) -> dict[str, datetime | None]:

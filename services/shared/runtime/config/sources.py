@@ -31,6 +31,8 @@ DATA_DIR: Final = Path("/var/lib/primacy")
 """Default of `data_dir` on a node that has a file."""
 DROP_IN_DIRECTORY: Final = "primacy.d"
 """Beside the node's file. primacy reads it, and never writes there."""
+_MISNAMED_DROP_IN: Final = re.compile(r"(?i)[^.].*\.(toml|tml|toml\.txt|conf|config|cfg|cnf|ini|ya?ml)")
+"""A file that is meant to have settings. Backups such as `.toml.dpkg-old`, secrets and notes do not match."""
 SHARED_TABLES: Final = ("tls", "mysql")
 TABLES: Final = frozenset({*(service.label for service in Service), "ctl", "hooks", *SHARED_TABLES})
 _HEADER: Final = re.compile(r"\s*(\[\[?)([\w. -]+)\]\]?\s*(#.*)?")
@@ -113,9 +115,25 @@ def merge_tables(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[s
 
 def drop_in_files(path: Path) -> list[Path]:
     """Return the drop-ins beside a file, by name, or raise `InvalidSettings`. Editors' hidden copies are left out."""
+    return [file for file in _list_drop_in_directory(path) if file.suffix == ".toml" and not file.name.startswith(".")]
+
+
+def find_misnamed_drop_ins(path: Path) -> Iterator[ConfigError]:
+    """Yield the files beside the drop-ins that seem to have settings, and are not read; or raise `InvalidSettings`."""
+    for file in _list_drop_in_directory(path):
+        if file.suffix != ".toml" and _MISNAMED_DROP_IN.fullmatch(file.name):
+            yield ConfigError(str(file), "", "is not read, because its name does not end in .toml; rename or remove it")
+
+
+def resolve_path(text: str | Path, directory: Path) -> Path:
+    """Return the path that a setting of a file in `directory` names; `~` is a home directory."""
+    return directory / os.path.expanduser(text)  # noqa: PTH111  `Path` raises for an unknown user.
+
+
+def _list_drop_in_directory(path: Path) -> list[Path]:
     directory = path.with_name(DROP_IN_DIRECTORY)
     try:
-        return sorted(file for file in directory.iterdir() if file.suffix == ".toml" and not file.name.startswith("."))
+        return sorted(directory.iterdir())
     except FileNotFoundError:
         return []
     except OSError as error:
@@ -202,8 +220,17 @@ class Sources:
                 self.mistakes.append(ConfigError(file.place(key), key, _unknown(key, self._suggested)))
                 continue
             if name.endswith(("_file", "_dir")) and isinstance(value, str):
-                value = file.path.parent / value
+                value = self._resolve_path(value, file.path.parent, file.place(key), key)
             self.given[name] = Given(value, file.place(key), key)
+
+    def _resolve_path(self, text: str, directory: Path, place: str, key: str = "") -> Path:
+        path, literal = resolve_path(text, directory), directory / text
+        if text.startswith("~") and os.access(literal, os.F_OK):  # Earlier releases have kept their data there.
+            problem = f"{text} now means {path}, but {literal} exists; move it, or write ./{text} to keep it"
+            self.mistakes.append(ConfigError(place, key, problem))
+        elif text.startswith("~") and path == literal:
+            self.mistakes.append(ConfigError(place, key, f"{text} names a user without a home directory"))
+        return path
 
     def _take_variables(self, environ: Mapping[str, str], prefix: str, names: Collection[str]) -> None:
         known = {f"{prefix}{name}".upper() for name in names}
@@ -213,6 +240,10 @@ class Sources:
                 self.mistakes.append(ConfigError(variable, "", _unknown(variable, known)))
         if texts := {name: environ[variable] for name in names if (variable := f"{prefix}{name}".upper()) in environ}:
             self.given |= {name: Given(value, f"{prefix}{name}".upper()) for name, value in self._decode(texts).items()}
+        for name, text in texts.items():  # systemd and Docker do not expand `~`.
+            if name.endswith(("_file", "_dir")) and text.startswith("~"):
+                place = self.given[name].place
+                self.given[name] = Given(self._resolve_path(text, Path(), place), place)
 
     def _decode(self, texts: dict[str, str]) -> Mapping[str, Any]:
         """Return the values of settings from the texts of their variables, both by the name of the field."""

@@ -44,7 +44,6 @@ _SIZE_UNITS: Final = {"": 1, "b": 1} | {
     for suffix, base in (("", 1024), ("i", 1024), ("ib", 1024), ("b", 1000))
 }
 _QUANTITY: Final = re.compile(r"(\d+(?:\.\d+)?) ?([A-Za-z]*) ?")
-_LOGIN: Final = re.compile(":.*@")
 _LIST_ITEM: Final = re.compile(r"(?:\\.|\{[^}]*\}|\[[^]]*\]|\([^)]*\)|[^,])+")
 
 
@@ -132,8 +131,12 @@ def split_list(value: object) -> list[str]:
     texts = [value] if isinstance(value, str) and not value.startswith('["') else value
     if not isinstance(texts, list | tuple) or not all(isinstance(text, str) for text in texts):
         raise ValueError('is not a list, such as ["a", "b"]')
-    items = (item for text in texts for item in ([text] if _LOGIN.search(text) else _LIST_ITEM.findall(text)))
+    items = (item for text in texts for item in ([text] if _has_login(text) else _LIST_ITEM.findall(text)))
     return [item.strip() for item in items if item.strip()]
+
+
+def _has_login(text: str) -> bool:
+    return "@" in text.partition(":")[2]
 
 
 def is_loopback(host_port: str) -> bool:
