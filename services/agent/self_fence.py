@@ -45,7 +45,7 @@ class Group(Protocol):
 
 
 def clients_of(port: int, plan: Plan, nodes: Group) -> Clients:
-    return Clients(port, plan.members.union(*plan.acknowledgers, *nodes.addresses_by_node), nodes.ports)
+    return Clients(port, plan.members, frozenset[str]().union(*nodes.addresses_by_node), nodes.ports)
 
 
 class SelfFence:
@@ -145,18 +145,18 @@ class SelfFence:
         if (state.plan, state.hold) != (earlier.plan, earlier.hold):
             self._store(state)
             self._changed.set()
+        if self.is_holding or self._may_have_rules:
+            self._apply(discards=Hold.DISCARD in (state.hold, earlier.hold) or not self._is_running())
         if state.hold is not earlier.hold:
             log.warning("agent.hold_changed", extra={"port": self._port, "hold": state.hold.value})
             self._nodes.report()
-        if not (self.is_holding or self._may_have_rules):
-            return
 
+    def _apply(self, *, discards: bool) -> None:
         clients, self._may_have_rules = self._clients, True
         if self.is_holding:  # This also restores rules that were flushed.
             clients.hold(self._firewall, BLOCKED_NS)
         # A session that was killed or shut down may have left an "OK" for a commit that no replica has.
-        is_over = Hold.DISCARD in (state.hold, earlier.hold) or not self._is_running()
-        clients.disconnect(sockets.MAY_SEND if is_over else sockets.CLOSING)
+        clients.disconnect(sockets.MAY_SEND if discards else sockets.CLOSING)
         if not self.is_holding:
             self._firewall.release()
             self._may_have_rules = False

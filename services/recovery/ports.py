@@ -382,6 +382,9 @@ class Agents(Protocol):
     async def fence(self, server: InstanceKey, guard: LeaseGuard, *, kill: bool) -> tuple[str, bool]:
         """Confirm that the process of a server has ended; return what was done, and whether its port is closed."""
 
+    async def disconnect_clients(self, server: InstanceKey, guard: LeaseGuard) -> None:
+        """Hold back the replies of a running strict primary, and reset its clients; nothing happens to others."""
+
     async def unblock_port(self, server: InstanceKey, guard: LeaseGuard) -> None:
         """Open its port again, if it is closed."""
 

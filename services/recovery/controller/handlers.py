@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from services.recovery.controller.agent_copy import AgentCopy
 from services.recovery.controller.backlog import measure_backlog
 from services.recovery.controller.rebuild_hook import why_hook_would_fail
-from services.recovery.controller.with_agents import complete_fence, write_option_file
+from services.recovery.controller.with_agents import complete_fence, prepare_fence, write_option_file
 from services.recovery.core.model.errors import GivenUp
 from services.recovery.core.model.hooks import HookCall
 from services.recovery.core.model.operations import WaitForClients, WriteOptionFile
@@ -72,6 +72,8 @@ async def block(command: Command, guard: LeaseGuard, runner: RecoveryRunner) -> 
 
 async def fence(command: FenceCommand, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:
     """Fence a server by SQL, then through its agent, then by the fencing hooks, as far as each is needed."""
+    if runner.recovery.kind.begins_with_freeze:
+        await prepare_fence(command, guard, runner.node.agents)
     by_sql = await run_on_server(command, guard, runner)
     if runner.recovery.kind.reconciles:  # It must give way to a failover at once, so it waits for no agent.
         return by_sql

@@ -36,6 +36,15 @@ if TYPE_CHECKING:
     from services.recovery.controller.runner import RecoveryRunner
 
 
+async def prepare_fence(command: FenceCommand, guard: LeaseGuard, agents: Agents) -> None:
+    """Have the agent disconnect the clients of a failed primary, so that none sees the end of a commit's wait."""
+    server = command.instance
+    assert server is not None
+    if command.by_agent and server.responds:  # The agent of a silent host would only delay the failover.
+        with suppress(AgentFailed):
+            await agents.disconnect_clients(server.key, guard)
+
+
 async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: LeaseGuard, agents: Agents) -> StepResult:
     """Have the host's agent fence a server if fencing by SQL was not enough; return the combined result."""
     server = command.instance

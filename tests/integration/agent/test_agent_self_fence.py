@@ -104,6 +104,22 @@ async def test_waiting_commits_that_are_cancelled_stay_unacknowledged_on_a_host_
             assert clients.read_time < commit_time
 
 
+@pytest.mark.mariadb
+async def test_clients_are_disconnected_before_a_fence_by_sql():
+    async with deploy(replace(PAIR, node_sites=("dc3",)), applications=False) as sites:
+        old = await await_protection(sites)
+        with SiteClients(sites, old.host, old.host.address) as clients:
+            await await_progress(clients)
+            await sites.require(f"failover {old} --yes")
+            new, commit_time = await await_successor(sites, old)
+            await eventually(lambda: clients.have_ended, within=60)
+
+            assert '"action": "disconnect_clients"' in old.agent.log
+            assert not clients.acknowledged - await new.rows()
+            assert clients.read_time < commit_time
+        await eventually(lambda: old.sql("SELECT 1"), within=60, retry_on=SQL_ERRORS)
+
+
 def list_rules(server):
     nft = program("nft")
     with server.host.entered():

@@ -45,6 +45,9 @@ class FailingAgents:
     async def fence(self, server: InstanceKey, guard: LeaseGuard, *, kill: bool) -> tuple[str, bool]:
         raise self.failure
 
+    async def disconnect_clients(self, server: InstanceKey, guard: LeaseGuard) -> None:
+        raise self.failure
+
     async def unblock_port(self, server: InstanceKey, guard: LeaseGuard) -> None:
         raise self.failure
 
