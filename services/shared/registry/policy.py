@@ -22,7 +22,7 @@ from services.shared.mapping import mapping
 from services.shared.runtime.config.values import exact_duration_text, exact_size_text, split_list
 from services.shared.topology.key import InstanceKey
 lazy from services.shared.registry.items import Registry, Scope, author, scopes_of
-lazy from services.shared.runtime.config.patterns import matches_host, parse_host_patterns
+lazy from services.shared.runtime.config.patterns import is_regex, matches_host, parse_host_patterns
 
 
 class Mode(enum.Enum):
@@ -115,7 +115,7 @@ class Policy:
     prevent_cross_region: bool = _field(False, "Never promote a replica in another region.")
     fail_promotion_on_lag: timedelta | None = _field(None, "Never promote a replica with this lag or more.")
     fail_promotion_if_applier_behind: bool = _field(False, "No failover to a replica with a backlog.")
-    promotion_ignore_hosts: tuple[str, ...] = _field((), "Never promote these: addresses, networks or expressions.")
+    promotion_ignore_hosts: tuple[str, ...] = _field((), "Never promote these: networks, wildcards or expressions.")
     lower_replica_version_allowed: bool = _field(False, "Allow a source of a higher series, as 8.4 for 8.0.")
     verify_replication_filters: bool = _field(False, "Refuse a source with filters for a replica without any.")
     co_primary_must_promote_other: bool = _field(True, "Of two co-primaries, promote the other one or none.")
@@ -262,6 +262,9 @@ def require_supported(stored: pb.Policy, group_version: int) -> None:
     """Raise `UpgradeUnfinished` if a policy sets a field that needs a newer group version."""
     for name in values_of(stored):
         FIELDS[name].metadata["since"].require(group_version, f"the policy field `{name}`")
+    for pattern in parse_host_patterns(list(stored.promotion_ignore_hosts)):
+        if not is_regex(pattern):
+            GroupVersion.V0_5.require(group_version, f"the pattern `{pattern}`")
 
 
 def has_strict_timeout(stored: pb.Policy) -> bool:

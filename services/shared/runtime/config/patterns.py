@@ -19,6 +19,8 @@ _POSIX_CLASSES: Final = {
 }
 _SYNTAX: Final = re.compile(r"""\[[^]"]*\]|\{[\d,]*\}|\(\?<?=""")
 """The parts of a regular expression in which a character that no host has may have a meaning."""
+_WILDCARDS: Final = re.compile(r"(?=.*[*?])(?=.*\w)[\w.*?:!\[\]-]+", re.ASCII)
+_AS_REGEX: Final = {".": r"\.", "?": ".", "[!": "[^"}
 
 
 def as_python_regex(text: str) -> str:
@@ -48,11 +50,22 @@ def _parse_pattern(text: str) -> Network | re.Pattern[str]:
     if (ipv6 := re.fullmatch(r"\[(.*)\](:\d+)?", text)) and is_address(ipv6[1]):
         # As a regular expression, `[fd00::1]:3306` would match db1:3306, and not itself.
         return re.compile(f"^{re.escape(str(InstanceKey.parse(text)))}$") if ipv6[2] else ip_network(ipv6[1])
-    return compile_host_regex(text)
+    if not _WILDCARDS.fullmatch(text):
+        return compile_host_regex(text)
+    # `backup-*.example.org` is also a regular expression, and a stored one must keep its matches.
+    whole_name = re.sub(r"\*+|[.?]|\[!", lambda symbol: _AS_REGEX.get(symbol[0], ".*"), text)
+    return compile_host_regex(f"{text}|^{whole_name}$" if is_regex(text) else f"^{whole_name}$")
+
+
+def is_regex(text: str) -> bool:
+    """Return whether a text is a regular expression, unlike `*.example.org`."""
+    with suppress(ValueError):
+        return bool(compile_host_regex(text))
+    return False
 
 
 def parse_host_patterns(value: object) -> tuple[str, ...]:
-    """Return the addresses, networks and regular expressions in a text or a list, or raise `ValueError`."""
+    """Return the addresses, networks, wildcards and regular expressions in a text or a list, or raise `ValueError`."""
     patterns = tuple(pattern for text in split_list(value) for pattern in _split_patterns(text))
     for text in patterns:
         pattern = _parse_pattern(text)
