@@ -55,7 +55,7 @@ class Clients:
         An HAProxy beside the server has the same address as they have, but another user. Root runs anything, so its
         connections also need a peer's address.
         """
-        peer_ends = []
+        peer_ends: list[Socket] = []
         for port, addresses in ((self.port, self.members), *((port, self.nodes) for port in self.node_ports)):
             users = {listener.user_id for listener in sockets.sockets_at(port, sockets.LISTENING)}
             of_users = (end for end in local_ends if end.user_id in users)
