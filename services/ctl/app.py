@@ -68,6 +68,7 @@ _CLUSTER: Final = _Noun(
         "standby": "cluster:standby",
         "upstream": "cluster:upstream",
         "partner": "cluster:partner",
+        "force-writes": "cluster:force_writes",
         "split": "cluster:split",
         "enable-gtid": "change:enable_gtid",
         "analyze": "analyze:analyze",
@@ -127,7 +128,7 @@ _SECTIONS: Final[Mapping[str, Mapping[str, tuple[str, str | _Noun]]]] = {
         "adopt": ("choose among primaries", "cluster:adopt"),
         "cancel": ("roll back a recovery", "recoveries:cancel"),
         "acknowledge": ("end a failover cooldown", "recoveries:acknowledge"),
-        "pause": ("stop automatic work", "cluster:pause"),
+        "pause": ("change roles by hand", "cluster:pause"),
         "resume": ("end a pause", "cluster:resume"),
     },
     "Planned work": {

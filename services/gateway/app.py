@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from collections import defaultdict
 from collections.abc import Mapping
@@ -137,8 +138,10 @@ class Gateway:
             return await self._routing.stream(request, client, lambda: self._reader(shown) is not None, receive, send)
         if request.path == routers.PATH:
             return await self._routers(request, caller, receive)
-        if request.path == _STANDINGS and caller.role is Role.NODE:  # It starts to follow every cluster.
-            return self._routing.standings()
+        if request.path == _STANDINGS and caller.role is Role.NODE:
+            if request.method == "POST":
+                return Response.of_json(self._routing.keep_routes(json.loads(await read_body(receive))))
+            return self._routing.standings()  # It starts to follow every cluster.
         response = await self._routing.answer(request)
         if response is not None:
             return response

@@ -20,7 +20,7 @@ from primacy.discovery.v1 import discovery_pb2_grpc
 
 from services.gateway.addresses import routed_address
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
-from services.gateway.evidence import evidence_about, is_safe_to_keep, list_members_to_probe
+from services.gateway.evidence import Evidence, evidence_about, has_other_writer, is_safe_to_keep, list_members_to_probe
 from services.gateway.quorum import QuorumCheck
 from services.shared.replication.data_age import DownPrimary, down_primary
 from services.shared.replication.readiness import Readiness, readiness_for_reads
@@ -106,6 +106,16 @@ class ClusterFollower:
         """For each member, the monotonic time up to which it is known to have all transactions."""
         self._withdrawn = False
         self._withdrawal: asyncio.TimerHandle | None = None
+        self._forced = 0, float("-inf")
+        """The epoch whose writes an operator has forced, and the monotonic time at which that was last reported."""
+
+    def force(self, epoch: int) -> None:
+        """Keep the primary of an epoch without evidence, until this node has had a leader again."""
+        self._forced = epoch, monotonic_s()
+
+    def _is_forced(self) -> bool:
+        epoch, forced_at = self._forced
+        return epoch == self._primary.epoch and forced_at > (self._directory.leader_contact_at or float("-inf"))
 
     def standing(self, primary: PublishedPrimary) -> Standing:
         now = monotonic_s()
@@ -224,6 +234,8 @@ class ClusterFollower:
             lost_before = snapshot_time - timedelta(seconds=monotonic_s() - contact_at) - tolerated
         grace = self._grace()
         evidence = evidence_about(self._primary, snapshot, max_age=tolerated, grace=grace, lost_before=lost_before)
+        if self._is_forced() and not has_other_writer(self._primary, snapshot.instances.values()):
+            evidence = Evidence(followed_time=snapshot_time)
         if evidence.followed_time is not None:
             self._followed_at = requested_at - (snapshot_time - evidence.followed_time).total_seconds()
         if evidence.doubt or evidence.followed_time or not self._withdrawn:  # Only evidence restores a primary.
@@ -324,6 +336,11 @@ class Clusters:
         follower = self._followers[primary.cluster_id]
         follower.used_at = monotonic_s()
         return follower
+
+    def standing_of(self, primary: PublishedPrimary) -> Standing:
+        """Return the standing of a primary without following it. That of a cluster without routers is unverified."""
+        follower = self._followers.get(primary.cluster_id)
+        return Standing.UNVERIFIED if follower is None else follower.standing(primary)
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:

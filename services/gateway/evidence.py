@@ -119,6 +119,11 @@ def evidence_about(
     return Evidence(followed_time=min([max(connected_times), *map(_seen_time, watched)]))
 
 
+def has_other_writer(primary: PublishedPrimary, members: Iterable[Instance]) -> bool:
+    """Return whether a member that responds has evidently been promoted."""
+    return any(map(_is_promoted, _find_possible_successors(primary, members)))
+
+
 def is_safe_to_keep(primary: Instance, members: Collection[Instance], policy: Policy) -> bool:
     """Return whether the route of a primary is useful, and loses no write to an automatic failover beyond a partition.
 

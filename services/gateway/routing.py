@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Final
 from urllib.parse import quote, unquote
@@ -79,6 +79,17 @@ class Routing:
             for primary in self._directory.primaries()
         }
         return Response.of_json(routes)
+
+    def keep_routes(self, forced_epochs: Mapping[str, int]) -> list[str]:
+        """Route the primaries whose writes an operator has forced; return the IDs of the clusters without a route."""
+        for cluster_id, epoch in forced_epochs.items():
+            if (primary := self._directory.primary_of(cluster_id)) is not None and primary.epoch == epoch:
+                self._clusters.of(primary).force(epoch)
+        return [
+            primary.cluster_id
+            for primary in self._directory.primaries()
+            if not primary.writes_closed and _IS_ROUTED.get(self._clusters.standing_of(primary)) is False
+        ]
 
     async def _primary(self, name: str, instance: str) -> Response:
         primary = self._directory.primary_of(name)

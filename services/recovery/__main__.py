@@ -21,6 +21,7 @@ from services.recovery.assemble import RecoveryPorts, assemble
 from services.recovery.clients.gateway import GatewayClient
 from services.recovery.clients.host import HostChecks
 from services.recovery.clients.lease_holder import LeaseChecks
+from services.recovery.controller.forcing import FORCED_WRITES_FILE
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.hooks import Hooks
@@ -204,6 +205,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
         keep_claims=lambda node, keys, notice: GroupClaims(node, reach(node.state, keys).connection, notice).run(),
         admission=admission if settings.managed_accounts else None,
         observations_file=settings.data_dir / OBSERVATIONS_FILE,
+        forced_writes_file=settings.data_dir / FORCED_WRITES_FILE,
     )
     async with assemble(settings, ports) as recovery:
         api, node_state = recovery.api, recovery.app.node.state

@@ -74,6 +74,7 @@ from services.recovery.clients.server_keys import ServerKeys
 from services.recovery.controller.audit import StopNotes, log_stop
 from services.recovery.controller.declarations.forgetting import Forgetting
 from services.recovery.controller.declarations.records import Records
+from services.recovery.controller.forcing import Forcing
 from services.recovery.controller.healing import lift_blocks
 from services.recovery.controller.known_agents import store_agents
 from services.recovery.controller.loop import RecoveryApp
@@ -111,6 +112,7 @@ from services.recovery.jobs.errant import ErrantTransactions
 from services.recovery.jobs.fleet.apply import FleetRequests
 from services.recovery.jobs.planned_work import PlannedWorkRequests
 from services.recovery.jobs.purge import BinaryLogs
+from services.recovery.jobs.release import Releases
 from services.recovery.jobs.verify.verifier import Verifier
 from services.recovery.ports import (
     Admission,
@@ -170,6 +172,7 @@ class RecoveryPorts:
             appeared or gone. None: there are no other groups.
         admission: Returns what admits new hosts, given a function for the endpoints of all nodes; None = nothing does.
         observations_file: Where the states of clusters are recorded for reports; None = only in memory.
+        forced_writes_file: Where orders to force writes are kept until a leader has them; None = only in memory.
     """
 
     open_channel: OpenChannel
@@ -191,6 +194,7 @@ class RecoveryPorts:
     keep_claims: Callable[[RecoveryNode, KeyPins, Callable[[], None]], Awaitable[None]] | None = None
     admission: Callable[[RecoveryNode, KeyPins, Callable[[], Sequence[str]]], Admission] | None = None
     observations_file: Path | None = None
+    forced_writes_file: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -350,7 +354,9 @@ class _Parts:
     def _make_jobs(self) -> None:
         ports, app, consensus, keys = self.ports, self.app, self.consensus, self.keys
         self.records = Records(app, consensus)
+        self.forcing = Forcing(app, ports.gateway.keep_routes, self.agents.release_hold, ports.forced_writes_file)
         self.forgetting = Forgetting(self.records, self.monitoring)
+        self.releases = Releases(self.records, self.forgetting)
         self.admission = (
             ports.admission(self.node, keys, lambda: self.group.recovery_endpoints) if ports.admission else None
         )
@@ -375,6 +381,7 @@ class _Parts:
     def _take_note(self) -> None:
         self.holder.wake()
         self.changed.set()
+        self.releases.notice()
         self.agents.notice()
         self.stores.notice()
         for proxy in self.proxies:
@@ -406,7 +413,8 @@ class _Parts:
         topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(self.app.requests), server)
         recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(self.app), server)
         planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(work, server)
-        cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(self.records, self.forgetting), server)
+        clusters = ClusterServicer(self.records, self.forgetting, self.forcing)
+        cluster_pb2_grpc.add_ClusterServiceServicer_to_server(clusters, server)
         fleet = FleetRequests(self.records, self.consensus, self.monitoring.find_cluster, self.forgetting)
         fleet_pb2_grpc.add_FleetServiceServicer_to_server(FleetServicer(fleet), server)
         agent_pb2_grpc.add_AgentServiceServicer_to_server(self.agents, server)
@@ -432,6 +440,8 @@ class _Parts:
                 self.stores.run(),
                 *(apart(proxy.run) for proxy in self.proxies),
                 apart(self.durability.run),
+                apart(self.forcing.run),
+                apart(self.releases.run),
                 apart(partial(store_agents, node, partial(self.consensus.set_known_agent, node.name))),
                 *map(apart, (ports.telemetry.run, notifier.run, self.logins.run, self.group.run, self.health.run)),
                 apart(partial(notifier.watch, self._list_events, self._find_lost_quorum)),

@@ -375,6 +375,10 @@ class _Gateway:
     async def routes(self) -> None:
         return None
 
+    async def keep_routes(self, forced_epochs: Mapping[str, int]) -> Sequence[str] | None:
+        routing = self._node.routing if self._node.runs(Service.GATEWAY) else None
+        return None if routing is None else routing.keep_routes(forced_epochs)
+
 
 class _Logins:
     """Recovery's `Logins`: the model has no passwords, so every login works.

@@ -8,6 +8,7 @@ from primacy.recovery.v1 import health_pb2
 
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.server import Flavor
+from tests.faults.plan import Agents
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import health_of, is_promising
 from tests.simulation.test_promises import run
@@ -97,3 +98,40 @@ def test_lossless_failovers_are_delayed_by_earlier_ones_and_never_blocked() -> N
         assert await writes_resume(fleet, 3)
 
     run(script, "p@dc1 -> r1@dc2 r2@dc2", STRICT, node_count=1)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_servers_are_released_before_primacy_only_watches(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster = fleet.clusters[0]
+        primary, replica = cluster.members
+        assert await fleet.workstation.run("policy set fleet --mode observe")
+        assert "keeps the settings" not in fleet.workstation.output
+        assert primary.variables.timeout_s <= 10
+        await asyncio.sleep(30)
+        assert health_of(fleet).verdict == health_pb2.VERDICT_HEALTHY, health_of(fleet).story
+
+        assert await fleet.workstation.run("policy set fleet --mode act")
+        assert await fleet.world.until(partial(is_promising, fleet), 30)
+        assert primary.variables.timeout_s > 86_400
+
+        replica.kill()
+        assert await writes_resume(fleet, 10)
+        assert await fleet.workstation.run("policy set fleet --mode advise")
+        assert primary.variables.timeout_s <= 10
+
+    run(script, PAIR, "", flavor, node_count=1, has_default_durability=True, agents=Agents.ALL, has_drop_in=True)
+
+
+def test_servers_are_not_released_in_an_outage() -> None:
+    async def script(fleet: Fleet) -> None:
+        await enter(fleet, "off")
+        fleet.clusters[0].rightful.kill()
+        await wait(fleet, 5)
+        assert await fleet.workstation.run("policy set fleet --mode observe")
+        assert "keeps the settings of primacy" in fleet.workstation.output
+        assert await fleet.workstation.run("policy set fleet --mode act")
+        assert await fleet.workstation.run("setting set recoveries on")
+        assert await writes_resume(fleet, 10)
+
+    run(script, PAIR, STRICT, node_count=1)

@@ -108,6 +108,14 @@ class Workstation:
         self._world.note(f"primacy {line}{self.refusal and ' fails'}", self.refusal[-300:])
         return not self.refusal
 
+    async def run_in(self, site: str, line: str) -> bool:
+        """Run a command from a site, which may be cut off from the others."""
+        self._world.sites[HOST] = site
+        try:
+            return await self.run(line)
+        finally:
+            self._world.sites[HOST] = "office"
+
     async def _execute(self, line: str, output: io.StringIO) -> Exit:
         addresses, begun = self._addresses, list[Coroutine[Any, Any, Exit | None]]()
 

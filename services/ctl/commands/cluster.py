@@ -25,12 +25,13 @@ from services.ctl.arguments import (
 from services.ctl.client import CLUSTERS, RECOVERY, expected_epoch
 from services.ctl.command import command
 from services.ctl.failure import CtlError, Exit
-from services.ctl.prompt import can_ask, confirm
+from services.ctl.prompt import can_ask, confirm, require_consent
 from services.ctl.session import CommandSession, continues, requester
-from services.ctl.text import indent, line, strong
+from services.ctl.text import indent, line, strong, wrapped
 lazy from services.ctl.commands.recoveries import Progress, follow, outcome
 lazy from services.ctl.confirmation import confirm_plan, dry_run
 lazy from services.ctl.views.cluster import declaration_lines, standbys_lines
+lazy from services.ctl.views.impact import consequence_lines
 
 _RECOVERY_OPEN: Final = "RECOVERY_OPEN"
 _AGAIN_S: Final = 1.0
@@ -99,6 +100,33 @@ async def resume(
     call = CLUSTERS.call(lambda stub: stub.ResumeCluster, request)
     await confirm_plan(session, call, _IMPACT, skip=accept_loss or plan, may_lose_data=False)
     await _declare(session, request)
+
+
+@command(timeout="60s")
+async def force_writes(
+    session: RecordSession,
+    cluster: ClusterArgument,
+    reason: Annotated[str, typer.Option(metavar="TEXT", help="Reason, for the record.")],
+    plan: PlanOption = False,
+    yes: YesOption = False,
+) -> None:
+    """Let the primary write although the nodes have lost their quorum. Be sure that the other nodes are off.
+
+    Until a leader returns, a surviving node lets the primary commit without a replica, opens it after a restart, and
+    keeps its route. If the other nodes are only cut off, they may promote a replica, and you get a split brain. Exit
+    code 1 if the node has a leader, or another server may be the primary.
+    """
+    request = pb.ForceWritesRequest(cluster=cluster, owner=requester(), reason=reason, validate_only=True)
+    call = CLUSTERS.call(lambda stub: stub.ForceWrites, request)
+    nodes = await session.suite.current() or session.suite.nodes  # If a majority responds, it refuses.
+    declaration = (await session.suite.first(call, nodes)).declaration
+    if not plan:
+        session.show_progress(*wrapped(consequence_lines(declaration.impact)))
+        if not yes and can_ask(session.output):
+            require_consent("Are the hosts of the other nodes off?")
+        request.validate_only = False
+        declaration = (await session.suite.first(call, nodes)).declaration
+    session.show(lambda: declaration_lines(declaration, is_plan=plan), declaration)
 
 
 @command(timeout="60s")

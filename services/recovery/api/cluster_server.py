@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from google.protobuf.duration_pb2 import Duration
+from primacy.advice.v1.impact_pb2 import Impact
 from primacy.recovery.v1 import cluster_pb2 as pb
 from primacy.recovery.v1 import cluster_pb2_grpc
 
@@ -14,10 +15,11 @@ from services.recovery.controller.declarations.records import Outcome, Records
 from services.recovery.controller.declarations.roles import Roles
 from services.recovery.controller.declarations.standbys import Standbys
 from services.recovery.controller.declarations.upstreams import Upstreams
+from services.recovery.controller.forcing import Forcing
 from services.recovery.messages.convert import roles_to_proto, standby_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.shared.group.record import Pause
-from services.shared.narration.impact import require_confirmed
+from services.shared.narration.impact import DATA, give_up, require_confirmed
 from services.shared.narration.work import describe_forgetting
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InvalidField
@@ -36,9 +38,9 @@ _MAX_NAME: Final = 255
 class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
     """`primacy.recovery.v1.ClusterService`."""
 
-    def __init__(self, records: Records, forgetting: Forgetting) -> None:
+    def __init__(self, records: Records, forgetting: Forgetting, forcing: Forcing) -> None:
         self._roles, self._standbys, self._upstreams = Roles(records), Standbys(records), Upstreams(records)
-        self._forgetting = forgetting
+        self._records, self._forgetting, self._forcing = records, forgetting, forcing
 
     async def PauseCluster(self, request: pb.PauseClusterRequest, context: Any) -> pb.PauseClusterResponse:
         given = fields_from_request(request, "cluster", "reason")
@@ -71,6 +73,22 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
             confirmed=confirmed_of(request),
         )
         return pb.AdoptPrimaryResponse(declaration=_to_proto(outcome))
+
+    async def ForceWrites(self, request: pb.ForceWritesRequest, context: Any) -> pb.ForceWritesResponse:
+        given = fields_from_request(request, "cluster", "reason")
+        self._records.app.node.require_ready()
+        record, reason = self._records.record_of(request.cluster), _stripped(given["reason"], "reason")
+        steps = await self._forcing.force(record, _owner(given["owner"]), reason, dry_run=request.validate_only)
+        primary = record.endpoint
+        effects = [f"{primary}: {step.purpose}" for step in steps]
+        effects.append(f"this node keeps {primary} writable and routed until the nodes have a leader")
+        impact = Impact(headline=f"Force writes on {primary}.")
+        give_up(impact, DATA, "one copy", f"Writes may exist only on {primary}, until a replica has caught up")
+        split_brain = "If the other nodes are only cut off, they may promote a replica"
+        give_up(impact, DATA, "split brain", f"{split_brain}. You must then give up the writes of one side")
+        return pb.ForceWritesResponse(
+            declaration=pb.Declaration(cluster_id=record.cluster_id, effects=effects, impact=impact)
+        )
 
     async def SplitCluster(self, request: pb.SplitClusterRequest, context: Any) -> pb.SplitClusterResponse:
         given = fields_from_request(request, "instance", "alias")

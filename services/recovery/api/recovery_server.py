@@ -364,7 +364,9 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
     async def GetPolicy(self, request: policy_pb.GetPolicyRequest, context: Any) -> policy_pb.GetPolicyResponse:
         instance = key_from_request(request.instance, "instance") if request.instance else None
         standing = self._app.operator_actions.standing(request.cluster, instance)
-        return convert.standing_to_proto(standing)
+        response, node = convert.standing_to_proto(standing), self._app.node
+        response.unreleased.update(node.policies.unreleased if node.state.leadership.local else {})
+        return response
 
 
 def _name_primary(request: pb.PlanRequest | topology_pb.ConfigureServersRequest, requests: Requests) -> None:

@@ -43,6 +43,9 @@ class Gateway(Protocol):
     async def routes(self) -> Mapping[str, tuple[int, bool | None]] | None:
         """Return by cluster ID the epoch of each primary, and whether it may receive writes; None = no evidence."""
 
+    async def keep_routes(self, forced_epochs: Mapping[str, int]) -> Sequence[str] | None:
+        """Make it route these primaries, by cluster ID, until it has a leader; return the clusters without a route."""
+
 
 class Haproxies:
     """The `RouterPort` of the HAProxies that follow the gateway of this node.
@@ -107,6 +110,12 @@ class GatewayClient:
         if body is None:
             return None
         return {cluster_id: (route["epoch"], route["routed"]) for cluster_id, route in json.loads(body).items()}
+
+    async def keep_routes(self, forced_epochs: Mapping[str, int]) -> Sequence[str] | None:
+        if not self._settings.gateway_endpoint:
+            return None
+        body = await in_thread(self._once, "POST", "/standings", json.dumps(forced_epochs), _CALL_S)
+        return None if body is None else list(json.loads(body))
 
     def _routers(self) -> Sequence[RouterReport] | None:
         if monotonic_s() >= self._connected_s + _CONNECTION_S:

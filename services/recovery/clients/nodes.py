@@ -23,10 +23,12 @@ from services.recovery.clients.gateway import Haproxies
 from services.recovery.clients.node_files import expiry_times, hook_problems
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.model.hooks import HookPoint
+from services.recovery.core.procedures.forced_writes import ForcedWrites
 from services.recovery.health import group, reach
 from services.recovery.health.readiness import report_other_group
 from services.recovery.ports import RouterPort
 from services.recovery.settings import RecoverySettings
+from services.shared.mapping import mapping
 from services.shared.runtime.clock import from_wall, monotonic_s, until_tick_s, utc_now
 from services.shared.runtime.rpc.assembly import OpenChannel
 from services.shared.runtime.rpc.grpc_client import response_or_none
@@ -37,6 +39,7 @@ _GROUP_INTERVAL_S: Final = 1.0
 _NODE_INTERVAL_S: Final = 3.0
 _FIRST_INTERVAL_S: Final = 0.25
 """Intervals grow from this one: the first polls find services that are still starting, and no cluster is ready then."""
+_order_to_proto, _order_from_proto = mapping(ForcedWrites, node_report_pb2.ForcedWrites)
 
 
 class Logins(Protocol):
@@ -187,6 +190,7 @@ class GroupWatch:
             holds_lease=holds_lease and self._feeds.serving,
             has_readings=blindness is None,
             reach=self._reach,
+            forced_writes=map(_order_to_proto, node.leaderless.orders.get(node.name, ())),
             has_fencing_hook=bool(node.side_effects.hooks.at(HookPoint.FENCE)),
             checked_cluster_ids=self._logins.checked,
             login_problems={
@@ -286,6 +290,10 @@ class GroupWatch:
                 peer.GetNodeReport(node_report_pb2.GetNodeReportRequest(), timeout=_CALL_S)
             )
         self._reports[member.name] = None if response is None else response.report
+        leaderless = self._node.leaderless
+        leaderless.silent_nodes = {other.name for other in self._members if not self._reports.get(other.name)}
+        if response is not None:
+            leaderless.orders[member.name] = list(map(_order_from_proto, response.report.forced_writes))
 
     async def _check_node(self) -> None:
         settings, name = self._settings, self._node.name

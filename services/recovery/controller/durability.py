@@ -12,6 +12,7 @@ import math
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Final, NoReturn
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
@@ -19,6 +20,7 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 from services.recovery.controller.current_readings import with_configuration
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
+from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.servers.record import ClusterRecord
@@ -62,6 +64,7 @@ _MAX_TRIAL_PAUSE_S: Final = 6 * 3600.0
 """The most seconds between trials of the default durability. A replica that is far away fails every one of them."""
 _HANGING_S: Final = 5.0
 """The most seconds between checks, and between repeated corrections, while commits wait for a replica."""
+_RELEASED_FOR: Final = timedelta(minutes=1)
 _PROGRESS: Final = ("read_time", "wait_start_time", "committed_position", "unacknowledged_count")
 """The fields of `SemiSync` that can change with each commit."""
 
@@ -276,9 +279,17 @@ class DurabilityKeeper:
         searched = self._state.searched_clusters
         is_ours = searched is None or situation.cluster_id in searched or situation.cluster.remembered.strict
         policies, primary = self._node.policies, situation.primary
-        if must_reconcile_in_maintenance(situation):
+        if must_reconcile_in_maintenance(situation) and not self._was_just_released(situation):
             return is_ours and policies.allows_changes(situation.cluster_id, primary.key)
         return is_ours and not policies.why_not_reconciled(primary)
+
+    def _was_just_released(self, situation: Situation) -> bool:
+        """Return whether `--undo-settings` has just changed the primary. Its pause must keep those settings away."""
+        return any(
+            (recovery.change_kind, recovery.failed) == (ChangeKind.RELEASE_SERVER, situation.failed)
+            for recovery in self._state.history_of(situation.cluster_id)
+            if situation.now - (recovery.end_time or situation.now) < _RELEASED_FOR
+        )
 
     def _start(self, primary: ClusterRecord, schedule: _Schedule, steps: object) -> bool:
         """Have the control loop correct a cluster's semi-synchronous settings; return whether it has begun.

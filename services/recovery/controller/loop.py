@@ -23,6 +23,7 @@ from services.recovery.controller.decisions import Decisions, urgency
 from services.recovery.controller.deposed_watcher import DeposedWatcher
 from services.recovery.controller.detection_hooks import DetectionHooks
 from services.recovery.controller.durability import DurabilityKeeper
+from services.recovery.controller.forced_records import ForcedRecords
 from services.recovery.controller.new_recoveries import recovery_of_action
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.policy import OperatorActions
@@ -109,6 +110,7 @@ class RecoveryApp:
         self.decisions = Decisions(node, self._gate_context)
         self._deposed_watcher = DeposedWatcher(node, self._note_answer)
         self._detecting = DetectionHooks(node, self._consider_soon)
+        self._forced = ForcedRecords(node)
         self._pace = SurveyPace()
         self._places = StartSlots()
         self._is_crowded = False
@@ -315,6 +317,10 @@ class RecoveryApp:
         for server in decision.cancels_changes:
             self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{server}")
         record = self._state.primaries.get(cluster_id)
+        if record is not None and (recording := self._forced.find_work(record, decision)) is not None:
+            self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{record.endpoint}", promotes=True)
+            if self._state.open_record(cluster_id) is None:
+                return self._recoveries.start(cluster_id, recording)
         if cluster_id in self._recoveries.clusters:
             if decision.notes and record is not None and self._state.open_record(cluster_id) is not None:
                 self._recoveries.note_beside(cluster_id, partial(self._note, record, decision))
@@ -324,7 +330,7 @@ class RecoveryApp:
             return False
         if decision.publish is not None:
             return self._start_recording(cluster_id, partial(self.publish, cluster_id, record, decision.publish))
-        if (action := decision.procedure) is not None:
+        if (action := decision.procedure) is not None and not self._forced.awaits_report(action):
             finding, context = action.finding, self._gate_context(action.finding)
             recovery = recovery_of_action(self.node, action, list_passed_gates(finding, context, select_gates(action)))
             # Consensus counts promotions only, so it refuses only recoveries that promote; the gates check the others.

@@ -14,6 +14,7 @@ from typing import Final
 from primacy.consensus.v1.registry_pb2 import Downtime, DurabilityState
 
 from services.recovery.controller.audit import Audit
+from services.recovery.controller.leaderless import Leaderless
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.cluster.cluster import Cluster
@@ -125,6 +126,7 @@ class RecoveryNode:
     unpin: Unpin
     has_replication_account: bool = True
     turns: PlanningTurns = field(default_factory=PlanningTurns)
+    leaderless: Leaderless = field(default_factory=Leaderless)
 
     @property
     def may_act(self) -> bool:

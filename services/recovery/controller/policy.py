@@ -1,7 +1,8 @@
 """Decides which servers primacy may change, from the operators' stored policies and the mode of this node.
 
 Policy is checked three times: before a recovery starts, when a new primary is chosen, and before each step that changes
-a server. The modes `observe` and `advise` allow no such step, even if the recovery was requested.
+a server. The modes `observe` and `advise` allow no such step, even if the recovery was requested. The one
+exception is the release with which a cluster enters them: see `jobs/release.py`.
 
 Operators set policies and acknowledge recoveries through `OperatorActions`, for all nodes at once.
 """
@@ -63,12 +64,18 @@ def _as_observing(policy: Policy, **cause: Any) -> Policy:
 
 
 class Policies:
-    """Computes the effective policy of a server, a cluster or the fleet, and checks which changes it allows."""
+    """Computes the effective policy of a server, a cluster or the fleet, and checks which changes it allows.
+
+    Attributes:
+        unreleased: The IDs of the clusters that have just left the mode `act` and still have the settings of primacy,
+            each with the error of its release; "" = that is due or running.
+    """
 
     def __init__(self, node_state: NodeState, defaults: Policy = DEFAULT_POLICY) -> None:
         """Use `defaults` for fields that no policy sets. No policy can allow more than the mode of `defaults`."""
         self._node_state = node_state
         self._defaults = defaults
+        self.unreleased: dict[str, str] = {}
         self._topology: _CachedTopology | None = None
         self._hands_off_cache: tuple[Registry, Mapping[InstanceKey, str]] | None = None
 
@@ -112,6 +119,14 @@ class Policies:
             advice = advise_allowing_changes(policy, self._node_state.registry)
             raise ObserveOnly(policy.mode.value, policy.source_of("mode"), advice)
 
+    def is_ours(self, cluster_id: str) -> bool:
+        """Return whether only stored policies can keep this node from changing a cluster."""
+        policy = self.policy(cluster_id)
+        return self._defaults.mode is Mode.ACT and not (policy.other_group or policy.is_shared_backend)
+
+    def is_releasing(self, cluster_id: str) -> bool:
+        return self.unreleased.get(cluster_id) == ""
+
     def allows_changes(self, cluster_id: str, instance: InstanceKey) -> bool:
         return self.policy(cluster_id, instance).mode is Mode.ACT
 
@@ -145,6 +160,8 @@ class Policies:
             automatic: The off switch applies to the step.
         """
         if step.kind in HARMLESS or instance is None:
+            return ""
+        if kind is RecoveryKind.TOPOLOGY_CHANGE and self.is_releasing(cluster_id):
             return ""
         policy = self.policy(cluster_id, instance.key)
         if not is_allowed_by_mode(policy, kind):

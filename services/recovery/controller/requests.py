@@ -713,8 +713,9 @@ class Requests:
         self._node.require_lease()
         epoch = self.epoch_of(str(request.instance))
         plan = await self._plan_after_housekeeping(request)
-        for key in sorted({step.instance for step in plan.steps if step.instance} or {plan.instance}):
-            self._policies.require(plan.cluster_id, key)
+        if not (plan.kind is ChangeKind.RELEASE_SERVER and self._policies.is_releasing(plan.cluster_id)):
+            for key in sorted({step.instance for step in plan.steps if step.instance} or {plan.instance}):
+                self._policies.require(plan.cluster_id, key)
         if plan.refusal is not None:
             facts = plan.refusal.name, str(plan.instance), plan.refusal_reason
             raise NothingToChange(*facts, plan) if plan.is_goal_reached else ChangeRefused(*facts)

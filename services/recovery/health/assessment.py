@@ -37,6 +37,7 @@ from services.recovery.health.own_stops import explain_own_stops
 from services.recovery.health.protection import add_missing_protection
 from services.recovery.health.replicas import list_replica_verdicts
 from services.recovery.health.routers import find_misrouted
+from services.recovery.health.sentences import Sentence
 from services.recovery.health.story import ClusterFacts, summarize_cluster
 from services.recovery.health.verdict import (
     accept_harmless_errant,
@@ -46,6 +47,7 @@ from services.recovery.health.verdict import (
     complete_analysis_conditions,
     list_causes,
 )
+from services.recovery.health.without_quorum import add_withdrawn_route, advise_forcing, describe_forced_rivals
 from services.recovery.messages.convert import (
     planned_work_to_proto,
     promotion_to_proto,
@@ -148,6 +150,9 @@ class Assessor:
         if primary and shared.blindness is None:
             situation = Situation(cluster, primary.key, now)
             analysed = [add_missing_protection(cause, situation, history, refusals, earlier) for cause in analysed]
+        restore, is_routed = shared.restore_quorum, cluster_id not in self._evidence.withdrawn
+        if published and restore is not None and not is_routed:
+            analysed = [add_withdrawn_route(cause, published.endpoint, restore, earlier, now) for cause in analysed]
         self.awaiting_advice.pop(cluster_id, None)
         # The budget is checked once for both uses, or the dry runs of rejoins might never get a turn.
         budget = advice_budget if advice_budget.has_more_than(0) else None
@@ -189,7 +194,7 @@ class Assessor:
         self._dry_runs.add_apply_time(health)
         rejoining = self._dry_run_rejoins(cluster_id, budget) if cluster.replaced else ()
         held = self._evidence.held.get(cluster_id, ())
-        if (restore := shared.restore_quorum) is not None:
+        if restore is not None:
             held = [replace(wait, advice=restrict_advice_without_quorum(wait.advice, restore)) for wait in held]
             for cause in list_causes(health.conditions):
                 cause.advice.CopyFrom(
@@ -197,6 +202,12 @@ class Assessor:
                 )
         facts = ClusterFacts(cluster, policy, history, held, now, rejoining)
         health.story.CopyFrom(summarize_cluster(health, facts))
+        health.story.why[:0] = describe_forced_rivals(facts)
+        if (order := self._evidence.forced.get(cluster_id)) is not None:
+            health.story.why.insert(0, Sentence.WRITES_FORCED(owner=order.owner, time=order.since))
+        elif published and primary and restore is not None:
+            situation, argument = Situation(cluster, primary.key, now), state.snapshot.scope_argument(cluster_id)
+            advise_forcing(health.story, situation, state.open_recovery(cluster_id), argument, is_routed=is_routed)
         if primary and (
             step := advise_next_step(
                 health, Situation(cluster, primary.key, now), self._describe_installation(cluster_id)

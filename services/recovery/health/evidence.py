@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass
 from datetime import datetime
@@ -14,6 +14,7 @@ from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.finding import BlockedFinding
+from services.recovery.core.procedures.forced_writes import ForcedWrites
 from services.recovery.core.rules.decision.decision import Wait
 from services.recovery.health import readiness
 from services.recovery.health.agents import Reports
@@ -72,6 +73,8 @@ class Evidence:
         """By cluster ID, all recoveries that cannot start now, including those without an alarm. Advice uses them."""
         self.agents: Mapping[str, Reports] = {}
         self.routes: Mapping[str, Sequence[RouterReport]] = {}
+        self.forced: Mapping[str, ForcedWrites] = {}
+        self.withdrawn: Collection[str] = ()
 
     def assess_group(self, topology: TopologySnapshot, now: datetime) -> Sequence[Condition]:
         """Return the conditions of the group, and update the inputs that the assessments of clusters share."""
@@ -103,6 +106,9 @@ class Evidence:
         self.rebuild_refusals = {**self.hook_failures, **view.rebuild_refusals}
         self.router_reports = [router for report in view.reports for router in report.routers]
         self.routes = select_doubtful_routes(view.routers)
+        leaderless = self._app.node.leaderless
+        self.forced = {order.cluster_id: order for order in leaderless.list_unrecorded(state.records)}
+        self.withdrawn = leaderless.withdrawn
         self.blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
         self.held = held = defaultdict[str, list[BlockedFinding]](list)
         self.waits = waits = defaultdict[str, list[Wait]](list)
@@ -142,6 +148,8 @@ class Evidence:
             if state.log_usage
             else [],
             self.routes.get(cluster_id),
+            self.forced.get(cluster_id),
+            cluster_id in self.withdrawn,
             list(filter(None, map(state.errant_content, state.snapshot.members(cluster_id))))
             if state.errant_contents
             else [],

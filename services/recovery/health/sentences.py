@@ -63,6 +63,8 @@ class Sentence(enum.Enum):
         "Failover cooldown for {span}: a failed primary is replaced only if no write would be lost. The cooldown ends "
         "early once all servers are healthy."
     )
+    WRITES_FORCED = "{owner} has forced writes at {time}. They may have only one copy until the nodes have a leader."
+    FORCED_SPLIT_BRAIN = "Split brain: {owner} forced writes on {server}, but other nodes had replaced it."
     HOW_TO_OPEN = "`primacy server read-only {primary} off` allows writes again."
     ASYNC_INSTEAD = "With the policy `--durability async`, primacy fails over anyway, and may lose the last writes."
     DURABILITY_LOWERED = "The durability was lowered from strict for a failover, and has not been raised again."

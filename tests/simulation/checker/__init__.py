@@ -165,6 +165,8 @@ class Checker:
             cluster.owed.add(write.row)
             if not write.is_after_restart and cluster.owed & cluster.destroyed:
                 cluster.owed -= cluster.destroyed  # A later promotion is not the cause of their loss.
+        elif not may_write and self.orders.may_be_forced:
+            cluster.accept({write.row})  # The operator was warned of this split brain.
         elif not may_write:
             self._losses.on_stray_write(cluster, write)
             self.statements.on_stray_write(cluster, write)

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.runtime.config.nodes import Service
@@ -106,7 +107,8 @@ class Gates:
             truth.tally.violate(Violation.FOREIGN_CHANGE, evidence)
         if cluster is not truth.clusters[0]:
             return
-        if all(policy.mode != "act" for policy in truth.orders.policies):
+        is_release = recovery.change_kind is ChangeKind.RELEASE_SERVER
+        if all(policy.mode != "act" for policy in truth.orders.policies) and not is_release:
             truth.tally.violate(Violation.POLICY_IGNORED, f"a {name} changes {server}, although the mode is not act")
         if recovery.started_by == AUTOMATIC and recovery.recovery_id not in self._judged:
             self._judged.add(recovery.recovery_id)

@@ -29,6 +29,8 @@ class Lease:
 
     def before_sending(self, host: str, key: InstanceKey, token: int) -> None:
         truth, node = self._truth, next(node for node in self._truth.nodes if node.host == host)
+        if truth.orders.may_be_forced and not truth.has_quorum(node):
+            return
         if (alone_s := truth.watch.update(("no quorum", node), not truth.has_quorum(node))) > _LEASE_S:
             evidence = f"{node} sends a statement to {key.host}, although it has had no quorum for {alone_s:.1f} s"
             self._tally.violate(Violation.STALE_LEADER, evidence)

@@ -140,6 +140,7 @@ class Orders:
         brakes: The values of `brake.recoveries` that may be in force.
         accepted_successor: The target of a command with `--accept-loss`, until it fails or a primary is published.
         may_be_closed, is_surely_closed: Whether `read-only on` for the only writer is in force.
+        may_be_forced: `cluster force-writes` was sent, and no degradation has ended since.
     """
 
     world: World
@@ -150,6 +151,7 @@ class Orders:
     has_accepted_import: bool = False
     may_be_closed: bool = False
     is_surely_closed: bool = False
+    may_be_forced: bool = False
     _sure_s: dict[tuple[str, str], float] = field(default_factory=dict)
     """Each switch that may be on, by its kind and its server; since when it surely is."""
     _acknowledgements: list[_Acknowledgement] = field(default_factory=list)
@@ -161,6 +163,8 @@ class Orders:
             self.policies.append(self.policies[-1].with_options(changes))
         elif command.name == "acknowledge" and not (command.values["setback"] or command.values["same_data"]):
             self._acknowledgements.append(_Acknowledgement(command, self.world.now_s))
+        elif command.name == "cluster force-writes":
+            self.may_be_forced = True
         elif command.name == "cancel":
             self.cancelled_s = self.world.now_s
         elif (command.name, command.target) == ("setting set", "brake.recoveries"):

@@ -91,6 +91,7 @@ class Writers:
         if is_degraded and not (self._may_degrade or cluster.is_interrupted or _lacks_protection(cluster)):
             truth.tally.violate(Violation.POLICY_IGNORED, f"{cluster.name} is degraded without `--degrade-after`")
         cluster.is_interrupted &= is_degraded
+        truth.orders.may_be_forced &= is_degraded
         for write in () if is_degraded else self._single_copies.pop(cluster, ()):
             holders = [member for member in cluster.members if member.data.has_received(write.transaction)]
             if holders == [cluster.published] and all(policy.is_strict for policy in truth.orders.policies):
@@ -136,7 +137,7 @@ class Writers:
     def _judge_durability(self, cluster: Cluster, write: Write) -> None:
         truth, server = self._truth, write.server
         durabilities = {policy.durability for policy in truth.orders.policies}
-        if not all(policy.is_strict for policy in truth.orders.policies):
+        if not all(policy.is_strict and policy.mode == "act" for policy in truth.orders.policies):
             self._strict_clusters.discard(cluster)
             return
         own_site = {truth.world.sites.get(server.host)} if durabilities == {"strict-cross-site"} else set()
@@ -146,7 +147,8 @@ class Writers:
         is_excused = write.is_after_restart or write.is_in_shutdown or write.origin is Origin.PERSON
         if cluster in self._strict_clusters and not is_excused:
             truth.tally.count(Check.STRICT_COMMIT)
-            if not is_durable and ((cluster.is_degraded and self._may_degrade) or server.is_released_by_sql):
+            is_ordered = server.is_released_by_sql or truth.orders.may_be_forced
+            if not is_durable and ((cluster.is_degraded and self._may_degrade) or is_ordered):
                 self._single_copies[cluster].append(write)
             elif not is_durable:
                 evidence = f"{server} acknowledges a write that no replica has, as {min(durabilities)} requires"

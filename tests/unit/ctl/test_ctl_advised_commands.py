@@ -58,6 +58,7 @@ REQUESTS: dict[Callable[..., Request], list[Request]] = {
     **{request: [request()] for request in (advised.acknowledge_all, advised.enable_recoveries)},
     advised.rebuild: [advised.rebuild(SERVER), advised.rebuild(SERVER, from_primary=True)],
     advised.resume_with_loss: [advised.resume_with_loss("shop", SERVER)],
+    advised.force_writes: [advised.force_writes("shop")],
     advised.accepting_loss: [advised.accepting_loss(advised.failover(SERVER, name)) for name in ("", "dr")],
     advised.failover_to: [advised.failover_to(SERVER, InstanceKey("db9", 3306))],
     advised.switchover_to: [advised.switchover_to(SERVER, InstanceKey("db9", 3306))],

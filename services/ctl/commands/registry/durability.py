@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import primary_pb2, registry_pb2
-from primacy.recovery.v1 import health_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 
-from services.ctl.client import HEALTH, PRIMARIES, RECOVERY, REGISTRY
+from services.ctl.client import HEALTH, PRIMARIES, RECOVERY, REGISTRY, get_cluster_names, leader_first
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
-from services.ctl.text import Line, dim, endpoint_text, line, one_screen, strong, wrapped
+from services.ctl.text import Line, dim, endpoint_text, line, one_screen, strong, warn, wrapped
 from services.ctl.views.plan import full_plan_hint, price_lines, steps_by_purpose, warning_lines
 from services.shared.mysql.option_file import SECTION
-from services.shared.registry.policy import value_text, values_of
+from services.shared.registry.policy import Mode, value_text, values_of
 from services.shared.runtime.clock import monotonic_s
 
 _MAX_S: Final = 60.0
@@ -106,6 +107,25 @@ async def await_durability(session: CommandSession[Any], policy: registry_pb2.Po
                 Exit.REFUSED,
             )
         await asyncio.sleep(_POLL_S)
+
+
+async def await_release(session: CommandSession[Any], policy: registry_pb2.Policy) -> None:
+    """Return when the leader has released the clusters that a policy takes out of the mode `act`, or has failed."""
+    request = policy_pb2.GetPolicyRequest(cluster=policy.cluster_id, instance=policy.instance)
+    deadline_s = monotonic_s() + _MAX_S
+    with suppress(CtlError):  # The policy is stored, also for a cluster that is not known yet.
+        nodes = await leader_first(session.suite)
+        while True:
+            standing = await session.suite.first(RECOVERY.call(lambda stub: stub.GetPolicy, request), nodes)
+            has_arrived = values_of(standing.effective).get("mode") is not Mode.ACT
+            if (has_arrived and all(standing.unreleased.values())) or monotonic_s() > deadline_s:
+                break
+            await asyncio.sleep(_POLL_S / 5)
+        names = await get_cluster_names(session.suite) if standing.unreleased else {}
+        for cluster_id, reason in sorted(standing.unreleased.items()):
+            kept = f"{names.get(cluster_id, cluster_id)} keeps the settings of primacy, so its writes can stop"
+            remedy = "To undo them, set the mode `act`, and then this mode again"
+            session.show_progress(*wrapped([line(warn(kept), f": {reason or 'the release is late'}. {remedy}.")]))
 
 
 async def _latest_recovery(session: CommandSession[Any], policy: registry_pb2.Policy) -> recovery_pb2.Recovery:

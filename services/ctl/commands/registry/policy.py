@@ -38,6 +38,7 @@ from services.shared.registry.policy import (
     FIELDS,
     SIZES,
     Durability,
+    Mode,
     Policy,
     option_name,
     stored_policy,
@@ -50,6 +51,7 @@ from services.shared.topology.key import is_endpoint, key_of
 from services.shared.wording import quoted
 lazy from services.ctl.commands.registry.durability import (
     await_durability,
+    await_release,
     durability_lines,
     option_file_lines,
     plan_durability,
@@ -152,6 +154,7 @@ async def set_policy(
 
     It shows each value before and after. At a terminal, it asks before it gives up protection, and with --replace.
     With --durability for a cluster, it shows the statements and the price, and waits until they are in force.
+    A strict cluster that leaves the mode `act` loses the settings that depend on primacy, as with --undo-settings.
     Exit code 2 if the policy contradicts itself or related policies.
     """
     values = {
@@ -216,6 +219,8 @@ async def _store(
         stored = await session.suite.leader(REGISTRY.call(lambda stub: stub.SetPolicy, request))
     lines = [*(impact_lines(stored.impact) if shown is None else ()), written_line(stored.policy, scope)]
     session.show(lambda: wrapped(lines), {"policy": stored.policy, "impact": stored.impact})
+    if values_of(request.policy).get("mode", Mode.ACT) is not Mode.ACT:
+        await await_release(session, stored.policy)
 
 
 async def _set_durability(

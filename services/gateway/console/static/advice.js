@@ -32,6 +32,7 @@ const LABELS = {
   ForgetMembers: onServer('Forget'),
   DeleteServerKey: onServer('Delete the pinned key of'),
   ResumeCluster: ({ cluster }) => `Resume ${aliasOf(cluster)}`,
+  ForceWrites: ({ cluster }) => `Force writes in ${aliasOf(cluster)}`,
   AdoptPrimary: onServer('Adopt'),
   EndDowntime: ({ instance, cluster }) => `End the downtime of ${instance ?? aliasOf(cluster)}`,
   SetPolicy: policyEffect,

@@ -217,6 +217,14 @@ def resume_with_loss(cluster: str, successor: InstanceKey) -> Request:
     return request.that(f"ends the pause with {successor} as the primary", gives_up="the writes that it lacks")
 
 
+def force_writes(cluster: str) -> Request:
+    request = Request.of(
+        _CLUSTER + "ForceWrites", {"cluster": cluster}, "cluster", "force-writes", cluster, *_REASON_OPTION
+    )
+    risk = "the second copy of each write; if those nodes are only cut off, it causes a split brain"
+    return request.that("lets the primary commit, and keeps its route", gives_up=risk, cost=Cost.PROTECTION)
+
+
 def accept_upstream(cluster: str, channel: str) -> Request:
     fields = {"cluster": cluster, "channel": channel}
     return Request.of(

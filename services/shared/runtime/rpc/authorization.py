@@ -187,7 +187,7 @@ _NAMING_TARGETS: Final = frozenset(
         *("StartRecovery", "StartFailover", "StartSwitchover", "StartRejoin", "Acknowledge"),
         *("BeginDowntime", "EndDowntime", "SetPromotionRule", "DeletePromotionRule", "SetTag", "DeleteTag"),
         *("SetSite", "DeleteSite", "PauseCluster", "ResumeCluster", "AdoptPrimary", "SetPartner"),
-        *("ConfirmData", "AcceptUpstream", "RemoveUpstream"),
+        *("ConfirmData", "AcceptUpstream", "RemoveUpstream", "ForceWrites"),
         *("Drain", "Undrain", "Roll", "CancelRoll", "RetireServer", "SetDrill", "Verify"),
     }
 )

@@ -72,7 +72,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.recovery.v1.ReplicaService": {_V: "GetReplicas WatchReplicas"},
     "primacy.recovery.v1.ClusterService": {
         _O: "PauseCluster ResumeCluster AdoptPrimary SplitCluster SetPartner ForgetMembers"
-        " ConfirmData AcceptUpstream RemoveUpstream SetStandby UnsetStandby",
+        " ConfirmData AcceptUpstream RemoveUpstream SetStandby UnsetStandby ForceWrites",
         _V: "GetStandbys",
     },
     "primacy.recovery.v1.PlannedWorkService": {

@@ -44,4 +44,4 @@ async def test_an_operator_may_not_rebuild() -> None:
     set_caller(Caller("cert:ann", "", roles.Role.OPERATOR))
     request = cluster_pb2.SetStandbyRequest(cluster="shop", standby="dr", owner="ann", rebuild=True)
     with pytest.raises(RoleMissing, match="needs the role admin"):
-        await ClusterServicer(Mock(), Mock()).SetStandby(request, None)
+        await ClusterServicer(Mock(), Mock(), Mock()).SetStandby(request, None)
