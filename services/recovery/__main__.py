@@ -26,11 +26,12 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.hooks import Hooks
 from services.recovery.execute.accounts import Credentials, ReplicationAccount, UpstreamPasswords
-from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.mysql.admission import HostAdmission
 from services.recovery.execute.mysql.claims import GroupClaims
+from services.recovery.execute.mysql.commit_watch import CommitWatch
 from services.recovery.execute.mysql.logins import LoginChecks
 from services.recovery.execute.mysql.provision import provision
+from services.recovery.execute.mysql.reserve import ReserveExecutor, ReserveSessions
 from services.recovery.execute.mysql.upstream_logins import UpstreamLogins
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.integrations.hooks.caller import open_hook_channel
@@ -160,6 +161,7 @@ class Inputs:
 
 async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event) -> None:
     telemetry = Telemetry(settings, "recovery")
+    reserves: ReserveSessions = {}
 
     def reach(node_state: NodeState, keys: KeyPins) -> ExecutorSettings:
         connection = replace(inputs.reach.connection, pins=keys)
@@ -172,7 +174,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
 
     @contextmanager
     def open_executor(node_state: NodeState, keys: KeyPins) -> Iterator[Executor]:
-        executor = MysqlExecutor(reach(node_state, keys))
+        executor = ReserveExecutor(reach(node_state, keys), reserves)
         try:
             yield executor
         finally:
@@ -203,6 +205,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
         check_host=HostChecks(settings, inputs.hooks, inputs.store_dirs),
         trust=lambda: trust.state,
         keep_claims=lambda node, keys, notice: GroupClaims(node, reach(node.state, keys).connection, notice).run(),
+        watch_commits=lambda node, keys, on_stall: CommitWatch(node, reach(node.state, keys), reserves, on_stall).run(),
         admission=admission if settings.managed_accounts else None,
         observations_file=settings.data_dir / OBSERVATIONS_FILE,
         forced_writes_file=settings.data_dir / FORCED_WRITES_FILE,

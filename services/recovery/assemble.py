@@ -77,7 +77,7 @@ from services.recovery.controller.declarations.records import Records
 from services.recovery.controller.forcing import Forcing
 from services.recovery.controller.healing import lift_blocks
 from services.recovery.controller.known_agents import store_agents
-from services.recovery.controller.loop import RecoveryApp
+from services.recovery.controller.loop import OnStall, RecoveryApp
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.rebuild_hook import RebuildHookChecks
@@ -170,6 +170,8 @@ class RecoveryPorts:
         trust: Returns the trust of the group, whose keys agents get; None = it is not known.
         keep_claims: Claims servers for this group until cancelled, and calls its last argument when another group has
             appeared or gone. None: there are no other groups.
+        watch_commits: Keeps a session on each strict primary until cancelled, and reports stalled commits to its last
+            argument; see `CommitWatch`. None: only discovery reads the primaries.
         admission: Returns what admits new hosts, given a function for the endpoints of all nodes; None = nothing does.
         observations_file: Where the states of clusters are recorded for reports; None = only in memory.
         forced_writes_file: Where orders to force writes are kept until a leader has them; None = only in memory.
@@ -192,6 +194,7 @@ class RecoveryPorts:
     check_host: Callable[[], Sequence[Condition]] | None = None
     trust: Callable[[], TrustState | None] = lambda: None
     keep_claims: Callable[[RecoveryNode, KeyPins, Callable[[], None]], Awaitable[None]] | None = None
+    watch_commits: Callable[[RecoveryNode, KeyPins, OnStall], Awaitable[None]] | None = None
     admission: Callable[[RecoveryNode, KeyPins, Callable[[], Sequence[str]]], Admission] | None = None
     observations_file: Path | None = None
     forced_writes_file: Path | None = None
@@ -454,6 +457,7 @@ class _Parts:
                 apart(self.events.run),
                 apart(self.hook_checks.run),
                 *([apart(partial(ports.keep_claims, node, self.keys, self._take_note))] if ports.keep_claims else ()),
+                *([apart(partial(watch, node, self.keys, app.note_stall))] if (watch := ports.watch_commits) else ()),
                 *([apart(self.admission.run)] if self.admission else ()),
                 report_health(ports.set_health, self.feeds, self.state, self.changed),
                 *(
