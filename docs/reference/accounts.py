@@ -52,6 +52,16 @@ def with_current_grants(path: Path) -> str:
     return _GRANT.sub(lambda match: _grant(match[1], match[2], dialect), path.read_text(encoding="utf-8"))
 
 
+def _privilege_rows(dialect: Dialect) -> list[str]:
+    rows = []
+    for task in Task:
+        users = ", ".join(f"`{user}`" for user, tasks in _TASKS.items() if task in tasks)
+        if privileges := required_privileges([task], dialect):
+            users = users or _OTHER_USERS.get(task, "`primacy`, optional")
+            rows.append(f"| `{', '.join(privileges)}` | {users} | {task.value} |")
+    return rows
+
+
 def accounts_page() -> str:
     """Return the page of the two accounts."""
     lines = [
@@ -69,10 +79,9 @@ def accounts_page() -> str:
     ]
     for title, dialect in _SERVERS.items():
         lines += [f"\n## {title}\n", "```", *(_grant(user, "10.%", dialect) for user in _TASKS), "```\n"]
-        lines.append("| privileges | account | needed to |\n|---|---|---|")
-        for task in Task:
-            users = ", ".join(f"`{user}`" for user, tasks in _TASKS.items() if task in tasks)
-            if privileges := required_privileges([task], dialect):
-                users = users or _OTHER_USERS.get(task, "`primacy`, optional")
-                lines.append(f"| `{', '.join(privileges)}` | {users} | {task.value} |")
+        rows = _privilege_rows(dialect)
+        if dialect not in (_MYSQL, _MARIADB):
+            lines.append("These privileges differ from those of MySQL 8.4:\n")
+            rows = [row for row in rows if row not in _privilege_rows(_MYSQL)]
+        lines += ["| privileges | account | needed to |\n|---|---|---|", *rows]
     return "\n".join(lines) + "\n"

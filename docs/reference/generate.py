@@ -37,8 +37,9 @@ def settings_page() -> str:
     """Return the page of all settings."""
     lines = [
         "# Settings\n",
-        f"This page lists all {len(SETTINGS)} settings of a node.\n",
-        "[Packages and deployments](packages.md#the-settings-files) explains the file and the variables.",
+        f"This page lists all {len(SETTINGS)} settings of a node's [file](packages.md#the-settings-files).\n",
+        "Each has a variable: `discovery.poll` is `PRIMACY_DISCOVERY_POLL`. The keys of the node, `tls` and `mysql`",
+        "apply to all services, so `mysql.user` is `PRIMACY_ALL_MYSQL_USER`.",
     ]
     tables: dict[str, dict[str, str]] = {"": {}}
     for kind in KINDS:
@@ -48,9 +49,13 @@ def settings_page() -> str:
             shown = "none" if default in (None, "", []) else f"`{json.dumps(default)}`"
             is_own = table == service_of(kind) or key == "hooks"
             variable = f"{kind.model_config['env_prefix'] if is_own else ALL_SERVICES}{name}".upper()
-            tables.setdefault(table, {})[key] = f"| `{key}` | {shown} | {_cell(texts[name])} | `{variable}` |"
+            prefix = ALL_SERVICES if table in ("", "tls", "mysql") else "PRIMACY_"
+            meaning = _cell(texts[name])
+            if variable != prefix + key.replace(".", "_").upper():
+                meaning += f" Its variable is `{variable}`."
+            tables.setdefault(table, {})[key] = f"| `{key}` | {shown} | {meaning} |"
     for table, rows in tables.items():
-        lines += [f"\n## {table or 'The node'}\n", "| key | default | meaning | variable |\n|---|---|---|---|"]
+        lines += [f"\n## {table or 'The node'}\n", "| key | default | meaning |\n|---|---|---|"]
         lines += rows.values()
     return GENERATED_MARK + "\n".join(lines) + "\n"
 

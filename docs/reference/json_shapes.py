@@ -68,6 +68,9 @@ def _type_text(kind: Any, objects: dict[str, Any]) -> str:
     if origin in (dict, Mapping):
         return f"object with values of {parts[1]}"
     if is_typeddict(kind) or hasattr(kind, "__dataclass_fields__"):
+        fields = get_type_hints(kind, include_extras=True)
+        if len(fields) == 1 and not kind.__doc__ and getattr(kind, "__total__", True):
+            return _type_text(fields, objects)
         name = kind.__name__
         if objects.setdefault(name, kind) is not kind:
             raise TypeError(f"two shapes have the name {name}")

@@ -37,7 +37,7 @@ def problem_of(text: str, *, complete: bool) -> str:
     A text may name a command or an option without its values. With `complete`, a text that has an argument must have
     all required arguments and options, because an operator runs it as it is.
     """
-    words = shlex.split(text.partition(">")[0].replace("\\\n", " "))
+    words = shlex.split(re.split(r">| \| ", text)[0].replace("\\\n", " "))
     command: Any = _PRIMACY
     while hasattr(command, "commands") and words and re.fullmatch(r"[a-z][a-z-]*", words[0]):
         name = words.pop(0)
