@@ -10,13 +10,13 @@ from primacy.recovery.v1 import health_pb2
 
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.server import Flavor
-from tests.faults.plan import Agents
+from tests.faults.plan import Action, Agents
 from tests.simulation.fleet import Fleet
 from tests.simulation.node import Node
 from tests.simulation.promises import health_of, is_promising
 from tests.simulation.test_maintenance import PAIR, STRICT, writes_resume
 from tests.simulation.test_promises import run
-from tests.simulation.test_roles import recoveries, roles, wait
+from tests.simulation.test_roles import inject, recoveries, remove_channel, roles, set_read_only, wait
 from tests.simulation.test_stories import status
 
 
@@ -81,6 +81,29 @@ def test_withdrawn_route_counts_as_stopped_writes() -> None:
         assert await writes_resume(fleet, 3)
 
     run(script, PAIR, "--durability async")
+
+
+def test_primary_is_not_forced_against_the_evidence() -> None:
+    async def script(fleet: Fleet) -> None:
+        primary, replica = fleet.clusters[0].members
+        survivor, *others = fleet.nodes
+        for node in others:
+            node.kill()
+        await inject(fleet, Action.SET_READ_ONLY, primary)
+        await wait(fleet, 15)
+        assert "force-writes" not in story_on(survivor).action
+        assert not await force(fleet)
+        assert "was made read-only while it ran" in fleet.workstation.refusal
+
+        primary.kill()
+        await remove_channel(replica)
+        set_read_only(replica, "OFF")
+        primary.start()
+        await wait(fleet, 10)
+        assert not await force(fleet)
+        assert f"{replica.key} is writable" in fleet.workstation.refusal
+
+    run(script, PAIR, STRICT)
 
 
 def test_primary_that_dies_with_forced_writes_is_not_replaced() -> None:

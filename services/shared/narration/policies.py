@@ -108,7 +108,8 @@ def _find_lost_protection(old: Policy, new: Policy, name: str) -> Iterator[tuple
     if old.fence_required and not new.fence_required:
         yield "fence_required", f"A failover of {name} no longer waits until the former primary is fenced"
     if old.mode is Mode.ACT and new.mode is not Mode.ACT:
-        yield "mode", f"primacy no longer recovers or changes {name}"
+        release = ", and undoes the settings of strict durability there" if old.is_strict else ""
+        yield "mode", f"primacy no longer recovers or changes {name}{release}"
 
 
 def _rank_loss(policy: Policy) -> tuple[int, int]:

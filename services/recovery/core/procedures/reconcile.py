@@ -167,8 +167,13 @@ def must_reconcile_before_copy(situation: Situation, copied_key: InstanceKey) ->
 
 
 def must_reconcile_in_maintenance(situation: Situation) -> bool:
-    """Return whether a degradation or a wait of commits must end, which no downtime, pause or off switch prevents."""
-    return situation.policy.is_strict and (is_still_degraded(situation) or are_commits_waiting(situation.primary))
+    """Return whether a degradation or a wait of commits must end, which no downtime, pause or off switch prevents.
+
+    After an interruption of semi-sync that is not recorded yet, an operator is at work on those settings.
+    """
+    if not situation.policy.is_strict:
+        return False
+    return is_still_degraded(situation) or (are_commits_waiting(situation.primary) and not why_interrupted(situation))
 
 
 def _list_goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
