@@ -474,12 +474,17 @@ class RecoveryApp:
             alias = self._state.stable_alias(cluster_id, snapshot.clusters[cluster_id].alias)
             epoch = record.epoch if record is not None else 0
             primary = ClusterRecord(cluster_id, alias, writer.key, writer.server_uuid, epoch)
-            restored = self.node.cluster(cluster_id, snapshot).restored_members
-            notes = build_publication_notes(record, snapshot.members(cluster_id), writer, restored=restored)
+            cluster = self.node.cluster(cluster_id, snapshot)
+            servers = snapshot.members(cluster_id)
+            notes = build_publication_notes(record, servers, writer, restored=cluster.restored_members)
+            # The freeze is from a backup, and the lost group has ended it. Keeping it would stop applications.
+            was_reopened = record is None and cluster.is_closed and writer.writable
             if record is None:
                 notes = self.decisions.first_members(replace(primary, members=tuple(notes)))
             # The epoch makes a repetition harmless, and a cluster that was forgotten may be published again.
-            published = await self.node.publish(str(new_uuid()), guard.token, primary, notes=notes)
+            published = await self.node.publish(
+                str(new_uuid()), guard.token, primary, notes=notes, ends_closure=was_reopened
+            )
         facts = {"cluster": cluster_id, "instance": str(writer.key), "epoch": published.epoch}
         log.info("recovery.primary_published", extra=facts)
 

@@ -233,6 +233,8 @@ class RecoveryNode:
         primary: ClusterRecord,
         recovery_id: str = "",
         notes: Sequence[MemberRecord] = (),
+        *,
+        ends_closure: bool = False,
     ) -> ClusterRecord:
         """Write a cluster's primary into the directory, where clients look it up; return the stored record.
 
@@ -249,7 +251,9 @@ class RecoveryNode:
                 log.info(
                     "recovery.downtime_ended", extra={"cluster": primary.cluster_id, "instance": downtime.instance}
                 )
-        published = await self.consensus.publish(request_id, fencing_token, primary, recovery_id, notes)
+        published = await self.consensus.publish(
+            request_id, fencing_token, primary, recovery_id, notes, ends_closure=ends_closure
+        )
         self.state.change_primaries([published], first=False)
         return published
 

@@ -94,7 +94,7 @@ class StoredCluster(Struct, frozen=True, array_like=True):
     def restored(self) -> StoredCluster:
         """Return what remains of the record in an outdated copy of the state."""
         members = tuple(filter(None, map(_restored, self.members)))
-        return replace(self, members=members, drain=None, closure=None)
+        return replace(self, members=members, drain=None)
 
 
 class ClusterRecords:

@@ -248,7 +248,7 @@ def test_closure_moves_with_the_role_of_the_primary_and_its_end_owes_writes() ->
     group.apply(CloseRecovery("r1", TOKEN, b"", successful=False))
     group.publish("a")
     record = group.machine.clusters.get("c1")
-    assert (record.primary_uuid, record.closure, record.restored().closure) == ("a", closure, None)
+    assert (record.primary_uuid, record.closure, record.restored().closure) == ("a", closure, closure)
 
     group.apply(RegisterRecovery("r2", TOKEN, "c1", "a:3306", b"", 0, closure=None))
     record = group.machine.clusters.get("c1")
