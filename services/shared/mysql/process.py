@@ -35,3 +35,8 @@ def process_of(rows: Sequence[Row]) -> int:
     """Return `Instance.process` from the result of `select_process`; 0 = the server does not report it."""
     process = int(rows[0]["process"] or 0) if rows else 0
     return process if 0 < process < _LATEST else 0
+
+
+def uptime_of(rows: Sequence[Row]) -> float:
+    """Return the seconds that the process has run at least, from the result of `select_process` with its uptime."""
+    return float(rows[0].get("uptime") or 0)

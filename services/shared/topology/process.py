@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.shared.topology.instance import Instance
+from services.shared.topology.value import altered
 
 _ROUNDING: Final = timedelta(seconds=2)
 """Tolerance for an uptime, which is in whole seconds."""
@@ -57,6 +58,20 @@ def has_restarted(old: Instance, new: Instance) -> bool:
 def has_run_for(reading: Instance, span: timedelta) -> bool:
     """Return whether the process of a reading is known to have been running for longer than this."""
     return reading.uptime is not None and reading.uptime > span
+
+
+def with_longest_uptime(probed: Instance, reading: Instance) -> Instance:
+    """Return a step's reading with the uptime that a probe of the same process implies, if that is longer.
+
+    A server reports only the second of its start. A probe in that second shows that the process had started by then.
+    A step's reading cannot take the place of the probe: it has the time of its query, not that of the answer.
+    """
+    probed_start, start = start_time(probed), start_time(reading)
+    if match_process(reading, probed.process) is not ProcessMatch.SAME:
+        return reading
+    if probed_start is None or start is None or reading.uptime is None or start <= probed_start:
+        return reading
+    return altered(reading, uptime=reading.uptime + (start - probed_start))
 
 
 def started_after(reading: Instance, time: datetime) -> bool:

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import getpass
 import signal
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -160,9 +159,6 @@ async def test_commits_resume_after_a_crash_of_all_servers_if_the_primary_starts
         p, a, b = shop.fleet
         for server in (a, b, p):
             server.kill()
-        # A start in the same second has a known fault: see the transcript `replica_restarts_in_the_second_of_a_crash`.
-        crash_second = int(time.time())
-        await shop.until(lambda: int(time.time()) > crash_second)
         await asyncio.gather(start(a), start(b))
         await shop.until(lambda: has_run_for(a, 20))
         await start(p)

@@ -255,7 +255,9 @@ def _semi_sync_variables(server: Server, variables: Variables) -> dict[str, obje
 
 def _process(server: Server) -> Rows:
     # Unlike mysqld, the model can start twice within a second.
-    return [{"process": int(server.start_s) + server.process_id}]
+    return [
+        {"process": int(server.start_s) + server.process_id, "uptime": server.world.now_s - int(server.start_s) - 1}
+    ]
 
 
 def _status(server: Server) -> Rows:

@@ -17,7 +17,7 @@ from typing import Any, Final
 from services.discovery.core.probes.replica_reports import Row, Rows, parse_log_readers, parse_replica_reports
 from services.shared.mysql.binlog import MARIADB_GTID, first_listed_gtid, listed_earlier_gtids
 from services.shared.mysql.dialect import SYSTEM_DATABASE_NAMES
-from services.shared.mysql.process import process_of
+from services.shared.mysql.process import process_of, uptime_of
 from services.shared.mysql.read_only import parse_switch, read_only_of, tx_read_only_of
 from services.shared.mysql.replication_status import (
     ContactTimes,
@@ -393,6 +393,22 @@ def with_group_membership(previous: Instance, instance: Instance) -> Instance:
     )
 
 
+def _parse_uptime(
+    previous: Instance, rows: ProbeRows, status: Mapping[str, str] | None, now: datetime
+) -> timedelta | None:
+    """Return how long the process has run at least. Only without `Instance.process` can that be a second too long."""
+    # A restart closes the connection, and each new connection reads the process. So the uptime can be extrapolated.
+    process = previous.process if rows.process is None else process_of(rows.process)
+    extrapolated = previous.uptime
+    if extrapolated is not None and previous.gtid_read_time is not None:
+        extrapolated += max(now - previous.gtid_read_time, timedelta())
+    if rows.process and process:
+        reported = reported_span(uptime_of(rows.process))
+        return reported if extrapolated is None or process != previous.process else max(reported, extrapolated)
+    seconds = None if process or status is None else parse_number(status.get("uptime"))
+    return extrapolated if seconds is None else reported_span(seconds)
+
+
 def _parse_server_fields(
     previous: Instance, flavor: Flavor, rows: ProbeRows, now: datetime, server_uuid: str
 ) -> dict[str, Any]:  # fmt: skip
@@ -407,12 +423,8 @@ def _parse_server_fields(
     status = None if rows.status is None else parse_variables(rows.status)
     fields["semi_sync"] = with_semi_sync_status(semi_sync, status, now)
     if status is not None:
-        uptime = parse_number(status.get("uptime"))
-        fields["uptime"] = previous.uptime if uptime is None else reported_span(uptime)
         fields["connection_count"] = parse_number(status.get("threads_connected"))
-    elif previous.uptime is not None and previous.gtid_read_time is not None:
-        # A restart closes the connection, and each new connection reads the status. So the uptime can be extrapolated.
-        fields["uptime"] = previous.uptime + max(now - previous.gtid_read_time, timedelta())
+    fields["uptime"] = _parse_uptime(previous, rows, status, now)
     variables = None if rows.settings is None else parse_variables(rows.settings)
     if variables is not None:
         fields["settings"] = parse_server_settings(variables, rows.events or ())

@@ -254,7 +254,7 @@ def _build_statements(
         "thread_starts": _SELECT_THREAD_STARTS if dialect.mariadb and (full or is_replica) else "",
         "skip_trace": _select_skip_trace(dialect) if full or (is_replica and not dialect.mariadb) else "",
         "static": select_static(dialect) if full else "",
-        "process": select_process(dialect) if full else "",
+        "process": select_process(dialect, with_uptime=True) if full else "",
         "settings": SELECT_SETTINGS if full else "",
         "events": SELECT_IDLE_EVENTS if full else "",
         "connections": SELECT_CONNECTIONS if full and not dialect.mariadb else "",

@@ -36,7 +36,7 @@ from services.shared.registry.policy import Mode
 from services.shared.topology.drift import Drifts
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.process import has_restarted, has_run_for
+from services.shared.topology.process import has_restarted, has_run_for, with_longest_uptime
 from services.shared.topology.snapshot import TopologySnapshot
 
 
@@ -245,6 +245,7 @@ class Run:
             and not has_restarted(previous_reading, server)
         ):
             self._made_writable.add(server.key)
+        server = with_longest_uptime(instance_of(self.snapshot, server.key), server)
         self.readings[server.key], self.read_times[server.key] = server, self.now
         self._merged = None
         if server.responds:
