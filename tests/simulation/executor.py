@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from datetime import timedelta
+from itertools import pairwise
 from typing import Any, Final
 
 from services.recovery.controller.state import NodeState
@@ -20,6 +21,7 @@ from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.errors import ExportFailed
 from services.recovery.export.files import Export
+from services.recovery.export.log_starts import LogHead
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
@@ -110,6 +112,13 @@ class _ModelAdapter:
         logged = server.data.history[server.data.files[0].start :]
         rows = [transaction.row for transaction in logged if transaction.mysql_gtid in gtids]
         return any(row is not None for row in rows) if len(rows) == len(gtids) else None
+
+    def read_log_head(self, key: InstanceKey, file: str) -> LogHead:
+        server = self._world.server_at(key)
+        for own, following in pairwise(server.data.files if server is not None else ()):
+            if own.name == file:
+                return LogHead(own.begins_process, following.start > own.start)
+        raise ExportFailed(str(key), "there is no such file")
 
     def log_age(self, key: InstanceKey, log: LogFile) -> timedelta:
         """The model dates a file by the last transaction before it."""

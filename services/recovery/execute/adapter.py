@@ -13,6 +13,7 @@ from services.recovery.core.model.servers.inventory import TableChange
 from services.recovery.execute.session import Session
 from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.files import Export
+from services.recovery.export.log_starts import LogHead
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.exclusive_resource import Lock
 from services.shared.topology.instance import Instance
@@ -72,6 +73,9 @@ class Adapter(Protocol):
 
     def changes_data(self, key: InstanceKey, gtid_set: str) -> bool | None:
         """Return whether some transactions in a server's binary log change data, or raise `ExportFailed`."""
+
+    def read_log_head(self, key: InstanceKey, file: str) -> LogHead:
+        """Return the beginning of a binary log file, or raise `ExportFailed`."""
 
     def log_age(self, key: InstanceKey, log: LogFile) -> timedelta:
         """Return how long ago a server began a binary log file, or raise `ExportFailed`."""

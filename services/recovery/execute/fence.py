@@ -20,6 +20,7 @@ from concurrent.futures import Future
 from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from typing import Final
 
 from services.recovery.core.model.operations import (
@@ -61,6 +62,7 @@ from services.recovery.execute.work import (
     end_application_sessions,
     keep_read_lock,
 )
+from services.recovery.export.log_starts import has_written_between
 from services.shared.mysql.errors import ConnectionLost, MysqlError, StatementFailed
 from services.shared.mysql.own_writes import own_position
 from services.shared.runtime.clock import monotonic_s, utc_now
@@ -103,7 +105,16 @@ def _with_history(work: AnyWork, fenced: FenceResult) -> FenceResult:
     if fenced.wrote is not False:
         return fenced
     was_shut_down = None if session.dialect.mariadb else session.was_shut_down(server)
-    return replace(fenced, was_shut_down=was_shut_down, log_end=session.end_of_log())
+    return replace(fenced, was_shut_down=was_shut_down, wrote_between_starts=_has_written_between_starts(work))
+
+
+def _has_written_between_starts(work: AnyWork) -> bool | None:
+    loss = work.command.recovery.loss
+    probed = None if loss is None else loss.acknowledged.log_position
+    present = work.session.end_of_log()
+    if probed is None or present is None:
+        return None
+    return has_written_between(probed, present, partial(work.adapter.read_log_head, work.instance.key))
 
 
 def _make_read_only(work: AnyWork) -> StepResult:

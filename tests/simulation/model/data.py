@@ -127,6 +127,7 @@ class LogFile(NamedTuple):
     number: int
     start: int
     ends_with_stop: bool = False
+    begins_process: bool = True
 
     @property
     def name(self) -> str:
@@ -238,8 +239,9 @@ class Data:
         if transaction.row is not None:
             self.rows.add(transaction.row)
 
-    def rotate(self) -> None:
-        self.files.append(LogFile(self.files[-1].number + 1 if self.files else 1, len(self.history)))
+    def rotate(self, *, begins_process: bool = False) -> None:
+        number = self.files[-1].number + 1 if self.files else 1
+        self.files.append(LogFile(number, len(self.history), begins_process=begins_process))
 
     def log_stop(self) -> None:
         self.files[-1] = self.files[-1]._replace(ends_with_stop=True)
@@ -275,7 +277,7 @@ class Data:
             self.note_replicated(self.applying)
         self.applying, self.prepared = None, set()
         self.binlog_state = newest_by_writer(self.history)
-        self.rotate()
+        self.rotate(begins_process=True)
 
     def beyond(self, gtid_set: str, *, mariadb: bool) -> list[Transaction]:
         """Return the transactions in the binary log that a GTID set or a position lacks."""

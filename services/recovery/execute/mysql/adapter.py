@@ -21,6 +21,7 @@ from services.recovery.execute.mysql.hosts import answered_attempt
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.files import Export, export_to_directory
+from services.recovery.export.log_starts import LogHead, read_log_head
 from services.recovery.export.table_changes import table_changes
 from services.recovery.export.transactions import changes_data, log_start_time
 from services.shared.mysql.connect import ConnectionSettings
@@ -166,6 +167,9 @@ class MysqlAdapter:
 
     def changes_data(self, key: InstanceKey, gtid_set: str) -> bool | None:
         return changes_data(key, gtid_set, self._settings.connection)
+
+    def read_log_head(self, key: InstanceKey, file: str) -> LogHead:
+        return read_log_head(key, file, self._export_connection)
 
     def log_age(self, key: InstanceKey, log: LogFile) -> timedelta:
         identity = key, log.name, hash(log.earlier_gtids)  # A rebuild uses the names again.

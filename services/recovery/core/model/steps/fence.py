@@ -28,7 +28,6 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.command import Command, DryRun, RunState, StepResult
 from services.recovery.core.model.steps.read_only import refuse_writes
-from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 
 UNNAMED_CLIENT: Final = "a privileged client"
@@ -106,7 +105,8 @@ class FenceResult(StepResult):
         wrote: Whether the server has logged transactions of its own since its start. None if unknown.
         was_shut_down: Whether MySQL was shut down normally after its last own transaction. None if unknown.
         was_waiting: Whether the semi-sync wait was enabled when the fence began. None if it was not read.
-        log_end: The end of the binary log, if the server has not written since its start. None if it was not read.
+        wrote_between_starts: Whether a process between that of the failover and the present one has logged a
+            transaction. None if unknown, or if the present one has.
         unacknowledged: MariaDB's count from when its clients had been disconnected. None if it was not read.
         still_written: Accounts with more privileges can still write there.
         refused: The server is alive, and has refused the connection or a statement.
@@ -117,7 +117,7 @@ class FenceResult(StepResult):
     wrote: bool | None = None
     was_shut_down: bool | None = None
     was_waiting: bool | None = None
-    log_end: BinlogPosition | None = None
+    wrote_between_starts: bool | None = None
     unacknowledged: UnacknowledgedCount | None = None
     still_written: bool = False
     refused: bool = False

@@ -11,7 +11,6 @@ from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTra
 from services.recovery.core.model.servers.record import MemberRecord
 from services.recovery.core.model.steps.fence import FenceResult, UnacknowledgedCount
 from services.shared.mysql.extra_transactions import Comparison, Has, Unknown
-from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.gtid import GtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import start_time
@@ -42,7 +41,7 @@ def find_unacknowledged_at_fence(
 def build_history(fence: FenceResult, former: Instance) -> FormerPrimaryHistory:
     times = former.reading.last_checked_time, start_time(former)
     return FormerPrimaryHistory(
-        *times, fence.wrote, fence.was_shut_down, fence.was_waiting, fence.log_end, fence.unacknowledged
+        *times, fence.wrote, fence.was_shut_down, fence.was_waiting, fence.wrote_between_starts, fence.unacknowledged
     )
 
 
@@ -53,7 +52,7 @@ class FormerPrimaryHistory:
     Attributes:
         start_time: When the process that was fenced had started; None = not read.
         wrote_since_start: True if that process has written transactions of its own to its binary log; None = not known.
-        was_shut_down, was_waiting, log_end, unacknowledged: See `FenceResult`.
+        was_shut_down, was_waiting, wrote_between_starts, unacknowledged: See `FenceResult`.
     """
 
     fenced_time: datetime | None
@@ -61,7 +60,7 @@ class FormerPrimaryHistory:
     wrote_since_start: bool | None
     was_shut_down: bool | None = None
     was_waiting: bool | None = None
-    log_end: BinlogPosition | None = None
+    wrote_between_starts: bool | None = None
     unacknowledged: UnacknowledgedCount | None = None
 
 
@@ -175,13 +174,7 @@ def _why_bound_ends(
         return "its binary log does not show that it crashed, and a normal shutdown acknowledges waiting commits", False
     if not acknowledged.was_seen_to_end:
         return UNSEEN_END, True
-    position_at_failover, position_at_fence = acknowledged.log_position, history.log_end
-    # Each start begins a new file, so a single start leaves the log exactly one file further.
-    if (
-        position_at_failover is None
-        or position_at_fence is None
-        or position_at_fence.files_after(position_at_failover) != 1
-    ):
+    if history.wrote_between_starts is not False:
         return "it may have started more than once, and have taken writes in between", False
     return "", False
 

@@ -45,9 +45,10 @@ SAME = FormerPrimaryHistory(NOW, NOW - timedelta(hours=5), wrote_since_start=Tru
 """The process that was the primary: it hung and woke up."""
 
 
-def anew(wrote: bool | None, *, was_shut_down: bool | None = False, starts: int = 1) -> FormerPrimaryHistory:
-    log_end = BinlogPosition(f"binlog.{9 + starts:06d}", 200)
-    return FormerPrimaryHistory(NOW, NOW - timedelta(minutes=1), wrote, was_shut_down, log_end=log_end)
+def anew(
+    wrote: bool | None, *, was_shut_down: bool | None = False, between: bool | None = False
+) -> FormerPrimaryHistory:
+    return FormerPrimaryHistory(NOW, NOW - timedelta(minutes=1), wrote, was_shut_down, wrote_between_starts=between)
 
 
 NEVER, POSSIBLY = f"{U}:101-105", f"{U}:96-100"
@@ -66,7 +67,8 @@ CASES = [
     pytest.param(BOUND, anew(True), ("", ALL, ""), id="started anew and took writes"),
     pytest.param(BOUND, anew(None), ("", POSSIBLY, NEVER), id="started anew, writes not known"),
     pytest.param(replace(BOUND, process_ended=False), SAME, (NEVER, POSSIBLY, ""), id="fenced before its timeout"),
-    pytest.param(BOUND, anew(False, starts=2), ("", POSSIBLY, NEVER), id="started twice"),
+    pytest.param(BOUND, anew(False, between=True), ("", POSSIBLY, NEVER), id="wrote between two starts"),
+    pytest.param(BOUND, anew(False, between=None), ("", POSSIBLY, NEVER), id="its logs were not read"),
     pytest.param(
         replace(BOUND, process_ended=False), replace(SAME, was_waiting=False), ("", POSSIBLY, NEVER), id="wait ended"
     ),
