@@ -38,7 +38,7 @@ from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.commit_stalls import CommitStalls
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import Degrade, EndDegradation
-from services.recovery.core.model.servers.positions import get_received, has_received
+from services.recovery.core.model.servers.positions import get_received, get_received_position, has_received
 from services.recovery.core.model.step import StepState
 from services.recovery.core.procedures.safety.durability import (
     get_enforced_durability,
@@ -95,7 +95,16 @@ def why_interrupted(situation: Situation) -> str:
         return ""
     if primary.writable and not primary.semi_sync.is_active:
         return f"{primary.key} commits without waiting for a replica"
+    if primary.traits.counts_waiting_commits and _lacks_position_of_acknowledger(situation):
+        return ""  # Waiting commits cannot be told from completed ones. A failover meanwhile is still refused.
     return _why_unreplicated(situation)
+
+
+def _lacks_position_of_acknowledger(situation: Situation) -> bool:
+    """Return whether a semi-sync replica shows no position in the primary's log, as until it connects after a start."""
+    primary = situation.primary.key
+    replicas = (server for server in situation.servers if server.key in situation.cluster.acknowledgers - {primary})
+    return any(get_received_position(replica, primary) is None for replica in replicas)
 
 
 def _why_unreplicated(situation: Situation) -> str:
@@ -125,7 +134,9 @@ def _why_unreplicated(situation: Situation) -> str:
     unreplicated_gtids = unreplicated_gtids.or_empty().without(
         *(get_received(other, primary.key) for other in others.values())
     )
-    return f"{primary.key} has completed commits that no replica has received" if unreplicated_gtids else ""
+    is_certain = isinstance(unreplicated_gtids, MysqlGtidSet) or not _lacks_position_of_acknowledger(situation)
+    verb = "has" if is_certain else "may have"
+    return f"{primary.key} {verb} completed commits that no replica has received" if unreplicated_gtids else ""
 
 
 def compute_stall_time(
