@@ -16,7 +16,7 @@ from lab.topology import InstanceSpec
 from services.consensus.core.state.journal import MAX_CLOSED
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import NO_BLOCK
-from services.recovery.core.model.operations import SetOfflineMode
+from services.recovery.core.model.operations import SetOfflineMode, SetReadOnly
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.rules.decision.decision import Row
@@ -30,7 +30,7 @@ from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account, Session, connect
 from tests.simulation.nemesis import Nemesis
-from tests.simulation.node import Node
+from tests.simulation.node import Backup, Node
 from tests.simulation.promises import health_of
 from tests.simulation.rounds import Script, play
 from tests.simulation.scenario import Day, Event, Scenario
@@ -704,6 +704,86 @@ async def closed_primary_starts_writable(fleet: Fleet) -> None:
     await wait(fleet, 6)
     await assert_closed(fleet, [p])
     await open_writes(fleet)
+
+
+async def lose_leader_and_then_its_candidate(fleet: Fleet, lifetime_s: float) -> Server:
+    """Kill the primary, cut the leader off from the other nodes at the promotion, and kill the promoted replica."""
+    p, world, promoted = fleet.clusters[0].members[0], fleet.world, []
+    with ExitStack() as cuts:
+
+        def cut_off(host: str, key: InstanceKey, _: int, statement: str) -> None:
+            if statement == SetReadOnly.__name__ and key != p.key and not promoted:
+                promoted.append(world.server_at(key))
+                for other in {node.host for node in fleet.nodes} - {host}:
+                    cuts.enter_context(world.cut((host, other)))
+
+        world.traps.append(cut_off)
+        p.kill()
+        fleet.checker.on_fault()
+        await world.until(lambda: bool(promoted), 10)
+        await asyncio.sleep(lifetime_s)
+        assert fleet.clusters[0].published is p
+        promoted[0].kill()
+        await wait(fleet, 12)
+    return promoted[0]
+
+
+@case(replace(READ_ONLY, fleet_policy=STRICT), Row.DEAD_PRIMARY)
+async def server_that_a_lost_leader_has_promoted_is_reopened_after_its_crash(fleet: Fleet) -> None:
+    promoted = await lose_leader_and_then_its_candidate(fleet, 0.3)
+    promoted.start()
+    await wait(fleet, 5)
+    assert (fleet.clusters[0].published, promoted.variables.read_only) == (promoted, False)
+    fleet.clusters[0].members[0].start()
+    await wait(fleet, 6)
+    assert_whole(fleet, [promoted])
+
+
+@case(replace(READ_ONLY, fleet_policy=STRICT), Row.DEAD_PRIMARY)
+async def server_that_a_lost_leader_has_promoted_is_replaced_if_it_was_probed(fleet: Fleet) -> None:
+    p, *replicas = fleet.clusters[0].members
+    promoted = await lose_leader_and_then_its_candidate(fleet, 1.1)
+    (last,) = (replica for replica in replicas if replica is not promoted)
+    assert (fleet.clusters[0].published, last.variables.read_only) == (last, False)
+    for server in (p, promoted):
+        server.start()
+    await wait(fleet, 10)
+    assert_whole(fleet, [last])
+
+
+async def restore_nodes(fleet: Fleet, backup: Backup) -> None:
+    fleet.clusters[0].is_interrupted = fleet.clusters[0].is_restored = True
+    for node in fleet.nodes:
+        node.restore(backup)
+        node.start()
+    await wait(fleet, 10)
+    await run(fleet, "setting set recoveries on")
+    await wait(fleet, 6)
+
+
+@case(READ_ONLY, Row.DEAD_PRIMARY, node_count=1)
+async def closed_writes_outlast_a_restore_of_the_group(fleet: Fleet) -> None:
+    p, *replicas = fleet.clusters[0].members
+    await run(fleet, "policy set fleet --recover-read-only-primary")
+    await run(fleet, f"server read-only {p.key} on --reason moved")
+    await restore_nodes(fleet, leader(fleet).back_up())
+    await assert_closed(fleet, [p])
+    await inject(fleet, Action.KILL, p, 4)
+    await wait(fleet, 8)
+    await run(fleet, "acknowledge --all")
+    await assert_closed(fleet, replicas)
+    await open_writes(fleet)
+
+
+@case(READ_ONLY, node_count=1)
+async def restore_does_not_close_writes_that_were_opened_after_the_backup(fleet: Fleet) -> None:
+    p = fleet.clusters[0].members[0]
+    await run(fleet, f"server read-only {p.key} on --reason moved")
+    backup = leader(fleet).back_up()
+    await open_writes(fleet)
+    await restore_nodes(fleet, backup)
+    assert_whole(fleet, [p])
+    assert not health_of(fleet).HasField("closure")
 
 
 async def closed_cluster_changes_its_primary(fleet: Fleet) -> None:

@@ -28,10 +28,6 @@ pytestmark = [
 STRICT = "--durability strict"
 
 
-class NeedlessFailover(Exception):
-    """A primary was replaced although its replica received from it."""
-
-
 def source_side(server: LabInstance) -> str:
     return "rpl_semi_sync_master" if server.flavor is Flavor.MARIADB else "rpl_semi_sync_source"
 
@@ -210,11 +206,6 @@ async def test_restored_group_promotes_no_replica_by_an_earlier_reading(
         assert not await writer.lost_ids(replica)
 
 
-@pytest.mark.xfail(
-    strict=True,
-    raises=NeedlessFailover,
-    reason="the reading that ends the refusal also disproves the finding, but recovery may get it before analysis",
-)
 async def test_primary_stays_if_its_replica_notices_its_return_first(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with pair_of(lab, tmp_path, flavor, STRICT, behind_proxies=True) as pair:
         (primary, replica), processes = pair.fleet, pair.suite.node(1).processes
@@ -244,5 +235,4 @@ async def test_primary_stays_if_its_replica_notices_its_return_first(lab: Lab, t
         await pair.until(pair.is_in_sync)
 
         assert not await writer.lost_ids(replica)
-        if await is_writable(replica):
-            raise NeedlessFailover
+        assert not await is_writable(replica)

@@ -141,7 +141,10 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
     yield from _end_rescues(run, failures)
     # Keep the choice of a former leader, because it may already have promoted that replica.
     is_chosen = run.is_done(StepKind.CHOOSE) and run.recovery.successor not in failures.excluded
+    was_promoted = is_chosen and _has_promotion_taken_effect(run)
     promote_result = (yield from _promote_chosen_replica(run, failures)) if is_chosen else None
+    if promote_result is None and was_promoted and not run.successor.responds:
+        promote_result = _accept_earlier_promotion(run)
     rounds_left = _ROUNDS_PER_SERVER * len(run.situation().servers)
     while promote_result is None:
         if (rounds_left := rounds_left - 1) < 0:
@@ -172,6 +175,36 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
         # 5. Let the candidate apply everything, and make it writable.
         promote_result = yield from _promote_chosen_replica(run, failures)
     return promote_result
+
+
+def _has_promotion_taken_effect(run: Run) -> bool:
+    """Return whether the last probes show that a former leader has promoted the successor, without recording it."""
+    successor, recovery = run.successor, run.recovery
+    if successor.key not in recovery.maybe_promoted:
+        return False
+    if successor.read_only is False and not successor.sources:
+        return True
+    # A re-point begins only when the promotion has succeeded.
+    repointed = run.servers(step.instance for step in recovery.steps if step.kind is StepKind.REPOINT and step.instance)
+    return any(
+        successor.key in replica.sources and recovery.get_old_source(replica.key) != successor.key
+        for replica in repointed
+    )
+
+
+def _accept_earlier_promotion(run: Run) -> StepResult | None:
+    """Record the promotion of a successor that has failed since; return None if the failover may give it up instead.
+
+    It has every write of the old primary, and maybe its own. As the published primary, it is replaced or reopened like
+    any other. As a mere candidate it would prevent all other promotions, and its restart would void the proof.
+    """
+    if run.policy.loss_rule is LossRule.AVAILABILITY_FIRST and not run.policy.fence_required:
+        return None
+    promote = run.recovery.last_step(StepKind.PROMOTE, run.successor.key)
+    assert promote is not None
+    outcome = "a former leader has promoted it, and it has stopped responding since"
+    run.record(replace(promote, state=StepState.DONE, outcome=outcome, error=""))
+    return StepResult(promote.number, StepState.DONE, outcome)
 
 
 def _is_claimed_member_writable(run: Run) -> bool:

@@ -18,6 +18,7 @@ from services.recovery.core.procedures.safety.no_avoidable_loss import (
 from services.recovery.core.rules.decision.decision import DecisionInput
 from services.shared.mysql.extra_transactions import why_cannot_catch_up
 from services.shared.registry.policy import LossRule
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -58,8 +59,29 @@ def is_finding_current(finding: Finding, inputs: DecisionInput) -> bool:
     if probe_time is not None and inputs.gate_time is not None and probe_time < inputs.gate_time:
         return False
     # A reading that ends a failure reaches this service before analysis has judged it.
+    if not failed.stalled and _has_replica_reconnected(failed, inputs):
+        return False
     is_analysed = (failed.reading.last_seen_time or inputs.now) <= (finding.detect_time or inputs.now)
     return failed.reading.has_failed or failed.stalled or is_analysed
+
+
+def _has_replica_reconnected(failed: Instance, inputs: DecisionInput) -> bool:
+    """Return whether a replica receives from a failed server again, while analysis reports that it cannot connect.
+
+    Example:
+    1. A failover is refused, because the replica lacks the last writes of the crashed primary.
+    2. The primary returns, and the replica fetches them before any probe has reached the primary.
+    3. That reading of the replica ends the refusal, but it also shows that no failover is needed.
+    """
+    for replica in inputs.cluster.snapshot.direct_replicas(failed.key):
+        report, channel = inputs.cluster.findings.get(replica.key), replica.channel_from(failed.key)
+        if report is None or report.kind is not FindingKind.FIRST_TIER_REPLICA_FAILING_TO_CONNECT_TO_PRIMARY:
+            continue
+        seen_time = replica.reading.last_seen_time
+        is_newer = seen_time is not None and report.evidence_time is not None and seen_time > report.evidence_time
+        if is_newer and replica.responds and channel is not None and channel.is_receiving:
+            return True
+    return False
 
 
 def find_witnesses(inputs: DecisionInput) -> list[Instance]:

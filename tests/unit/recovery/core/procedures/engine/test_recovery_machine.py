@@ -384,9 +384,9 @@ def test_choice_whose_process_ended_in_its_promotion_is_replaced_where_availabil
         pytest.param(Policy(fence_required=True), id="a fence is demanded"),
     ],
 )
-def test_it_is_left_to_a_person_where_policy_allows_no_such_loss(policy: Policy) -> None:
+def test_it_is_published_and_not_replaced_where_policy_allows_no_such_loss(policy: Policy) -> None:
     fleet, finished = ended_in_its_promotion(policy)
-    assert finished.state is RecoveryState.FAILED
+    assert (finished.successor, finished.is_published) == (key("a"), True)
     assert fleet.writable() == []
 
 
