@@ -156,6 +156,8 @@ class RecoveryRunner:
         self.cancelled = ""
         self._hooks: list[asyncio.Future[StepResult]] = []
         """The running hooks and steps to abort if the recovery is cancelled."""
+        self.repointed = asyncio.Event()
+        """Set when a re-point has succeeded, or the last running one has ended."""
         self.agent_copy: AgentCopy | None = None
         self._dispensable_waits: dict[int, asyncio.Timeout] = {}
         """By step number, a timeout that can be triggered to stop waiting for an optional step on a failed server."""
@@ -453,6 +455,10 @@ class RecoveryRunner:
             state = StepState.FAILED if step.instance is None else StepState.UNKNOWN
             result = StepResult(step.number, state, error=problem)
         self._pending.end(step)
+        if step.kind is StepKind.REPOINT:
+            is_last = not any(other.step.kind is StepKind.REPOINT for other in self._pending.commands)
+            if result.done or is_last:
+                self.repointed.set()
         where = str(step.instance or step.subject)
         fields = {"step": step.kind.value, "instance": where, "state": result.state.value}
         detail = {"outcome": result.outcome, "error": result.error}

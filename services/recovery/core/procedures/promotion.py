@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from itertools import chain, islice
+from typing import Final
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.cluster.situation import Situation
@@ -56,7 +57,7 @@ from services.recovery.core.model.steps.configure import (
 from services.recovery.core.model.steps.detach import detach_step
 from services.recovery.core.model.steps.fence import final_fence_step, is_held_up_by_own_commits
 from services.recovery.core.model.steps.promote import PromoteResult, move_events_operations, promote_step
-from services.recovery.core.model.steps.publish import RouteResult
+from services.recovery.core.model.steps.publish import PublishAfterRepointCommand, RouteResult
 from services.recovery.core.model.steps.reconnect import MAX_STOP_ATTEMPTS
 from services.recovery.core.model.steps.repoint import (
     ErrantResult,
@@ -94,6 +95,9 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED
 from services.shared.topology.value import altered
+
+_QUEUEING_TIME: Final = timedelta(seconds=2)
+"""After an outage of this length, proxies and pools have a queue of clients for the new primary."""
 
 
 def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedure[None]:
@@ -421,16 +425,18 @@ def complete_promotion(run: Run, promote_result: StepResult | None) -> Procedure
     is_detached = (
         promote_result is not None and promote_result.reading is not None and not promote_result.reading.channels
     )
-    parallel_steps = upstreams if is_detached else []
+    parallel_steps: Sequence[Step | Command] = upstreams if is_detached else []
 
     if not run.is_done(StepKind.PUBLISH):
         yield from enable_wait_before_publication(run)
         publish = Step(0, StepKind.PUBLISH, successor)
-        if run.announced and _has_acknowledgers(run):  # See `list_awaited_repoints`.
+        if _must_connect_replica_first(run, first_followers):
+            parallel_steps = [PublishAfterRepointCommand(publish), *parallel_steps]
+        elif run.announced and _has_acknowledgers(run):  # See `list_awaited_repoints`.
             parallel_steps = [publish, *parallel_steps]
         else:
             repoints = [_repoint_follower_step(run, key) for key in first_followers if not _needs_relay_log(run, key)]
-            yield from execute(publish, then=[*repoints, *parallel_steps])
+            yield from execute(publish, then=[*repoints, *(upstreams if is_detached else [])])
 
     yield from _degrade_if_alone(run)
     yield from _repoint_followers(
@@ -475,6 +481,24 @@ def complete_promotion(run: Run, promote_result: StepResult | None) -> Procedure
     if not (verify_result.done or (isinstance(verify_result, DifferenceResult) and verify_result.can_commit)):
         return None
     return verify_result.transfer_time if isinstance(verify_result, VerifyResult) else timedelta()
+
+
+def _must_connect_replica_first(run: Run, followers: Sequence[InstanceKey]) -> bool:
+    """Return whether clients could fill the new primary before the replica connects for which their commits wait.
+
+    The replica would then get error 1040, and the cluster would have to degrade. Clients come in such numbers if the
+    old primary had many, or if they have queued up during an outage. Otherwise they need not wait for the re-point.
+    """
+    if not get_promotion_wait_count(run) or run.recovery.promotion_position is not None:
+        return False
+    direct = (key for key in list_direct_followers(run) if key in followers and not run.is_done(StepKind.REPOINT, key))
+    if not any(will_acknowledge(run, key) and not _needs_relay_log(run, key) for key in direct):
+        return False
+    failure_time, settings = run.recovery.failure_time, run.successor.settings
+    have_queued = failure_time is not None and run.now - failure_time >= _QUEUEING_TIME
+    limit = settings.max_connections if settings else None
+    are_many = limit is not None and 2 * (run.old_primary.connection_count or 0) >= limit
+    return have_queued or are_many
 
 
 def _start_partner_channel(run: Run, promote_result: StepResult | None) -> Procedure[None]:
@@ -559,7 +583,7 @@ def _list_followers(run: Run) -> list[InstanceKey]:
 def _repoint_followers(
     run: Run,
     replicas: Sequence[InstanceKey],
-    parallel_steps: Sequence[Step] = (),
+    parallel_steps: Sequence[Step | Command] = (),
     promoted_primary: Instance | None = None,
 ) -> Procedure[None]:
     """Re-point replicas. A replica first applies its relay log if the new source has purged a part of it.

@@ -25,6 +25,12 @@ class PublishCommand(Command):
         return self.done()
 
 
+class PublishAfterRepointCommand(PublishCommand):
+    """Name the new primary once one of the parallel re-points has connected a replica, or after three seconds."""
+
+    handler = "late_publication.publish_after_repoint"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishResult(StepResult):
     """Result of PUBLISH: the epoch of the entry in the directory."""
