@@ -26,6 +26,7 @@ from lab.nodes.suite import Suite
 from lab.supervised import supervised
 from lab.writer import Writer
 from services.shared.mysql.option_file import parse_options
+from services.shared.runtime.config.nodes import Service
 from tests.integration.agent.test_agent_option_file import allowing
 from tests.integration.suite.test_suite_rebuild import FLAVORS, crash_with_waiting_commit, managed
 
@@ -196,13 +197,17 @@ async def test_commits_that_a_replica_has_received_without_semi_sync_are_complet
 async def test_commits_are_completed_also_if_an_operator_has_restored_semi_sync(lab: Lab, tmp_path: Path) -> None:
     async with shop_of(lab, tmp_path, "p -> r", Flavor.MARIADB, "--durability strict") as shop:
         p, r = shop.fleet
-        await shop.operator.run("pause shop --reason test")
+        recovery = shop.suite.node(1).processes[Service.RECOVERY]
+        recovery.signal(signal.SIGSTOP)  # No maintenance mode keeps it from ending the wait itself.
+        waiting = (
+            "SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting for semi-sync%' AND time >= 2"
+        )
         for value in ("OFF", "ON"):
             switch = f"SET GLOBAL rpl_semi_sync_slave_enabled = {value}"
             await r.execute("STOP REPLICA IO_THREAD", switch, "START REPLICA IO_THREAD")
-            await shop.reports("writes FAIL")
+            await shop.until(lambda: p.query(waiting))
         await shop.until(lambda: has_semi_sync_replica(p))
-        await shop.operator.run("resume shop")
+        recovery.signal(signal.SIGCONT)
 
         await shop.commits()
         await shop.assert_nothing_lost()
