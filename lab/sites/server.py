@@ -36,6 +36,8 @@ _RESTART_EXIT: Final = 16
 _A_DAY_MS: Final = 86_400_000
 _UNNAMED_HOST_OPTIONS: Final = ("--skip-name-resolve", "--report-host", "--report-port", "--bind-address")
 """Options of the lab that a stock server does not have, and that a host with a name does not need."""
+_HARDENING_OPTIONS: Final = ("--ssl-", "--sync-binlog", "--binlog-format")
+"""Options of the lab that `Layout.stock_options` leaves out."""
 
 
 class SemiSync(enum.Enum):
@@ -73,6 +75,8 @@ class Layout:
         options: Further options of every server, which win over all others.
         node_sites: The sites that have a node.
         agents_copy: Running agents copy MariaDB servers instead of the rebuild hook, and prepare each start.
+        stock_options: Servers have the TLS, flushing and log format of their distribution, so MariaDB 10.11 has no
+            certificate. Channels have no TLS.
     """
 
     name: str
@@ -90,6 +94,7 @@ class Layout:
     options: tuple[str, ...] = ()
     node_sites: tuple[str, ...] = SITES
     agents_copy: bool = False
+    stock_options: bool = False
 
 
 def connect(
@@ -156,6 +161,10 @@ class Server:
         return self.layout.flavor is Flavor.MARIADB
 
     @property
+    def _has_tls(self) -> bool:
+        return not (self.mariadb and self.layout.stock_options)
+
+    @property
     def running(self) -> bool:
         return self._process is not None and self._process.running
 
@@ -183,6 +192,8 @@ class Server:
         )
         if self.host.name:
             options = tuple(option for option in options if not option.startswith(_UNNAMED_HOST_OPTIONS))
+        if self.layout.stock_options:
+            options = tuple(option for option in options if not option.startswith(_HARDENING_OPTIONS))
         options = (*options, *map(self.distribution.worded, self.layout.options))
         options = ("--defaults-file=/dev/null", *options[1:])  # `--no-defaults` also ignores what was persisted.
         command = ("env", f"MYSQLD_PARENT_PID={os.getpid()}", *self.distribution.program, *options, *further_options)
@@ -227,7 +238,7 @@ class Server:
         """Run statements as root in one session; return the rows of the last one."""
 
         def run() -> list[dict[str, Any]]:
-            with connect(self.host, self.host.address, self.root, timeout_s) as connection:
+            with connect(self.host, self.host.address, self.root, timeout_s, tls=self._has_tls) as connection:
                 return self._execute(connection, statements)
 
         return await asyncio.to_thread(run)
@@ -235,7 +246,8 @@ class Server:
     @contextlib.asynccontextmanager
     async def session(self, *statements: str, account: Account | None = None) -> AsyncIterator[None]:
         """Run statements and keep their session, with its locks, until the end of the block."""
-        with await asyncio.to_thread(connect, self.host, self.host.address, account or self.root, 15) as connection:
+        login = self.host, self.host.address, account or self.root, 15
+        with await asyncio.to_thread(connect, *login, tls=self._has_tls) as connection:
             await asyncio.to_thread(self._execute, connection, ("SET SESSION wait_timeout = 28800", *statements))
             yield
 
@@ -250,7 +262,7 @@ class Server:
         return frozenset(map(int, row["ids"].split(",")) if row["ids"] else ())
 
     async def replicate_from(self, source: Server, account: Account, *, through: str = "", channel: str = "") -> None:
-        """Start replication by GTID, with TLS.
+        """Start replication by GTID, with TLS unless the layout has `stock_options`.
 
         Args:
             through: A name or address for the source, instead of its own.
@@ -260,7 +272,7 @@ class Server:
             f"HOST='{through or source.known_as}'",
             f"USER='{account.user}'",
             f"PASSWORD='{account.password}'",
-            "SSL=1",
+            f"SSL={int(not self.layout.stock_options)}",
             f"DELAY={self.spec.delay_s}",
             "USE_GTID=slave_pos" if self.mariadb else "AUTO_POSITION=1",
             *(() if self.layout.stock_channels else ("HEARTBEAT_PERIOD=1", "CONNECT_RETRY=1")),
@@ -268,6 +280,8 @@ class Server:
         ]
         subject, prefix = ("MASTER", "MASTER") if self.mariadb else ("REPLICATION SOURCE", "SOURCE")
         change = f"CHANGE {subject} TO {', '.join(f'{prefix}_{option}' for option in options)}"
+        if self.layout.stock_options and not self.mariadb:
+            change += ", GET_SOURCE_PUBLIC_KEY=1"
         suffix = f" FOR CHANNEL '{channel}'" if channel else ""
         await self.sql(f"{change}{suffix}", f"START REPLICA{suffix}")
 

@@ -32,6 +32,7 @@ from services.agent.option_file import OptionFile
 from services.agent.process import Identity, Process, owner_of
 from services.agent.replication_source import ReplicationSource
 from services.agent.self_fence import Group, SelfFence
+from services.agent.server_keys import read_key_fingerprints
 from services.agent.settings import AgentSettings, ServerSettings
 from services.agent.virtual_ip import VirtualIp
 from services.shared.mysql.option_file import option_lines
@@ -78,6 +79,7 @@ class Server:
         self._waits: set[tuple[int, str]] = set()
         self._stalled = False
         self._asks_for_rewinds = False
+        self._key_fingerprints: list[str] = []
         self._offer: ReplicationSource | None = None
         self._copies = Copies(settings, lambda: self._process if self._is_running else None)
         self._option_file = OptionFile(settings, agent)
@@ -121,6 +123,7 @@ class Server:
             copy=self._copies.report if self._settings.allow_copy else None,
             option_file=self._option_file_report if self._process else None,
             writable_start=self._writable_start,
+            key_fingerprints=self._key_fingerprints,
             self_fence_armed=self.self_fence.is_armed,
             holds_replies=self.self_fence.is_holding,
         )
@@ -228,6 +231,7 @@ class Server:
                     earlier, self._waits = self._waits, process.storage_waits() if self._is_running else set()
                     self._stalled = bool(earlier & self._waits)
                     self._asks_for_rewinds = drop_in_marker(Path(self._agent.data_dir), self.port).exists()
+                    self._key_fingerprints = read_key_fingerprints(Path(process.identity.data_dir))
                     directories = {
                         process.identity.data_dir,
                         *(str(Path(index).parent) for index in process.log_indexes),

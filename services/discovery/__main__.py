@@ -21,6 +21,7 @@ from services.discovery.probe.profiles import MysqlProfiles
 from services.discovery.resolver import SystemResolver
 from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
+from services.shared.group.server_keys import ServerKeys
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.tcp import ADDRESSES
 from services.shared.runtime.config.nodes import Service
@@ -51,6 +52,8 @@ async def serve(
     stop: asyncio.Event,
 ) -> None:
     clock = SYSTEM.get()
+    keys = ServerKeys() if settings.consensus_endpoint else None
+    probing = replace(probing, pins=keys)
     writer = StoreWriter(store, settings.store_delay, history=settings.history)
     connection = replace(probing, read_timeout=settings.preflight_timeout, program_name="primacy-preflight")
     inspections = OperatorQueries(connection, settings.query_pool_size, server_defaults=False)
@@ -79,6 +82,7 @@ async def serve(
         history=store,
         remembered=remembered,
         profiles=profiles,
+        keys=keys,
     )
     telemetry = Telemetry(settings, "discovery")
     writer.start()

@@ -48,6 +48,7 @@ from services.discovery.ports import Clock, History, Prober, ProfileReader, Quer
 from services.discovery.publisher import GATHER_S, Publisher
 from services.discovery.settings import DiscoverySettings
 from services.discovery.watch import MAX_ANNOTATED_AT_ONCE
+from services.shared.mysql.pins import KEY_REFUSED, TLS_WITHDRAWN
 from services.shared.registry.items import Registry
 from services.shared.replication.readiness import readiness_of
 from services.shared.runtime.errors import AmbiguousCluster, ClusterUnknown, InstanceUnknown
@@ -174,6 +175,12 @@ class DiscoveryApp:
         """Read known servers that a recovery has changed now, with all their settings."""
         known = {self.known_under(key) for key in keys}
         self._poller.probe_soon(known & self._topology.instances.keys(), in_full=True)
+
+    def retry_refused_keys(self) -> None:
+        """Probe the servers whose keys were refused at once, because the pins have changed."""
+        failures = self._poller.failures
+        refused = {key for key, failure in failures.items() if failure.number in (KEY_REFUSED, TLS_WITHDRAWN)}
+        self._poller.probe_soon(refused, in_full=True)
 
     def apply_registry(self, registry: Registry) -> None:
         """Apply the registry entries about instances and clusters."""

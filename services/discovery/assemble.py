@@ -17,12 +17,13 @@ from services.discovery.core.clusters.classification import LAG, Classifiers, sp
 from services.discovery.core.model import StoredTopology
 from services.discovery.core.scheduling.frontier import IgnoreFilters
 from services.discovery.core.topology.naming import Naming
-from services.discovery.group_stream import follow_consensus
+from services.discovery.group_stream import follow_consensus, follow_pins
 from services.discovery.inspection import Inspector
 from services.discovery.peers import PeersInterceptor, learn
 from services.discovery.ports import Clock, History, Prober, ProfileReader, QueryRunner, Resolver, Store
 from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
 from services.discovery.settings import DiscoverySettings
+from services.shared.group.server_keys import ServerKeys
 from services.shared.runtime.clock import until_tick_s
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.patterns import as_python_regex, compile_host_regex, parse_allowed
@@ -37,7 +38,7 @@ log = logging.getLogger(__name__)
 
 HEALTH_PERIOD_S: Final = 1.0
 DIRECTORY_WAIT_S: Final = 2.0
-"""How long the start waits for the directory of primaries, which contains the permanent ids of clusters."""
+"""How long the start waits for the pins, and for the directory of primaries, with the ids of clusters."""
 
 OnSignal = Callable[[InstanceKey, SuspicionCause], None]
 """Takes a server when its idle connection closes or receives data; called in the event loop."""
@@ -57,6 +58,7 @@ class DiscoveryPorts:
         is_genuine: Returns whether the password may be sent to an endpoint; None = to all that the settings allow.
         remembered: The content of the store at startup.
         profiles: None = replicas are not compared with their primary.
+        keys: The pins that the connections check; None = they check none.
     """
 
     open_channel: OpenChannel
@@ -73,6 +75,7 @@ class DiscoveryPorts:
     history: History
     remembered: StoredTopology
     profiles: ProfileReader | None = None
+    keys: ServerKeys | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,13 +142,16 @@ async def assemble(settings: DiscoverySettings, ports: DiscoveryPorts) -> AsyncI
                 if learns_later:
                     tasks.create_task(_learn_later(app, peers))
                 if endpoint := settings.consensus_endpoint:
-                    directory_read = asyncio.Event()
-                    tasks.create_task(
-                        follow_consensus(endpoint, steady_channels(ports.open_channel), app, directory_read)
-                    )
+                    directory_read, pins_read = asyncio.Event(), asyncio.Event()
+                    open_channel = steady_channels(ports.open_channel)
+                    tasks.create_task(follow_consensus(endpoint, open_channel, app, directory_read))
+                    if ports.keys is not None:
+                        tasks.create_task(follow_pins(endpoint, open_channel, app, ports.keys, pins_read))
                     with suppress(TimeoutError):
                         async with asyncio.timeout(DIRECTORY_WAIT_S):
                             await directory_read.wait()
+                            if ports.keys is not None:
+                                await pins_read.wait()
                 tasks.create_task(app.run(prober, ports.queries, ports.writes, ports.resolver, ports.profiles))
 
         api = Api(DOMAIN, ERRORS, (SERVICE,), add_servicers, [PeersInterceptor(peers.current), ClockInterceptor()])

@@ -8,12 +8,13 @@ from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
 
-from primacy.consensus.v1 import journal_pb2
+from primacy.consensus.v1 import journal_pb2, registry_pb2
 
 from services.discovery.app import DiscoveryApp
 from services.discovery.convert import directory_entry_from_proto
 from services.discovery.core.model import DirectoryEntry
 from services.shared.group.follower import ConsensusFollower
+from services.shared.group.server_keys import PinStore, ServerKeys
 from services.shared.registry.items import Registry
 from services.shared.runtime.rpc.assembly import OpenChannel
 from services.shared.topology.key import InstanceKey
@@ -71,6 +72,24 @@ async def follow_consensus(
         tasks.create_task(consensus.follow_registry(take_registry, partial(lose, "registry")))
         tasks.create_task(consensus.follow_clusters(take_clusters, partial(lose, "directory")))
         tasks.create_task(consensus.follow_recoveries(take_recoveries, partial(lose, "journal"), only_closed=True))
+
+
+async def follow_pins(
+    endpoint: str, open_channel: OpenChannel, app: DiscoveryApp, keys: ServerKeys, pins_read: asyncio.Event
+) -> None:
+    """Exchange the pinned keys of servers with the registry until cancelled; set `pins_read` when it has them."""
+
+    def take(message: registry_pb2.WatchRegistryResponse, first: bool) -> None:
+        keys.apply(message, first)
+        if first or any(item.HasField("server_key") for item in (*message.changed, *message.removed)):
+            app.retry_refused_keys()
+        if message.complete:
+            pins_read.set()
+
+    async with open_channel(endpoint) as channel, asyncio.TaskGroup() as tasks:
+        # `follow_consensus` logs the loss of the same stream.
+        tasks.create_task(ConsensusFollower(channel).follow_registry_items(take, lambda problem: None))
+        tasks.create_task(keys.run(PinStore(channel, "discovery")))
 
 
 def changed_in(records: Iterable[journal_pb2.RecoveryRecord]) -> frozenset[InstanceKey]:

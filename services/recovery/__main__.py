@@ -193,7 +193,9 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
         set_health=lambda name, serving: server.set_serving(name, serving=serving),
         add_audit_record=lambda record: server.audit_trail.add(record),
         open_executor=open_executor,
-        logins=lambda node, keys: LoginChecks(node, reach(node.state, keys)),
+        logins=lambda node, keys: LoginChecks(
+            node, reach(node.state, keys), has_managed_accounts=bool(settings.managed_accounts)
+        ),
         gateway=GatewayClient(settings),
         provision=lambda keys: partial(provision, replace(inputs.reach.connection, pins=keys), reader_connection),
         open_comparer=lambda keys: MysqlComparer(replace(reader_connection(), pins=keys)),

@@ -70,7 +70,6 @@ from services.recovery.clients.gateway import Gateway, Haproxies
 from services.recovery.clients.lease_holder import LeaseHolder, Presence
 from services.recovery.clients.nodes import GroupWatch, Logins
 from services.recovery.clients.routers import RouterChecks
-from services.recovery.clients.server_keys import ServerKeys
 from services.recovery.controller.audit import StopNotes, log_stop
 from services.recovery.controller.declarations.forgetting import Forgetting
 from services.recovery.controller.declarations.records import Records
@@ -78,6 +77,7 @@ from services.recovery.controller.forcing import Forcing
 from services.recovery.controller.healing import lift_blocks
 from services.recovery.controller.known_agents import store_agents
 from services.recovery.controller.loop import OnStall, RecoveryApp
+from services.recovery.controller.new_keys import accept_confirmed_keys
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.rebuild_hook import RebuildHookChecks
@@ -123,6 +123,7 @@ from services.recovery.ports import (
     TableComparer,
 )
 from services.recovery.settings import RecoverySettings
+from services.shared.group.server_keys import PinStore, ServerKeys
 from services.shared.mysql.connect import KeyPins
 from services.shared.registry.policy import Policy
 from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
@@ -250,7 +251,7 @@ class _Parts:
         self.state = NodeState()
         self.policies = Policies(self.state, Policy(mode=settings.policy))
         self.consensus, self.monitoring = ConsensusClient(channels.consensus), DiscoveryClient(channels.discovery)
-        self.keys = ServerKeys(partial(self.consensus.pin_server_key, settings.node))
+        self.keys, self.pin_store = ServerKeys(), PinStore(channels.consensus, settings.node or "recovery")
         self.changed = asyncio.Event()
         self._make_reporter(channels)
         self._make_routers(stack)
@@ -318,7 +319,7 @@ class _Parts:
             self._make_side_effects(stack),
             self.agents,
             self.monitoring.refresh,
-            partial(self.keys.unpin, partial(consensus.delete_server_key, settings.node)),
+            partial(self.keys.unpin, self.pin_store),
             bool(settings.mysql_replication_user or settings.mysql_replication_credentials_query),
         )
         self.app: RecoveryApp = RecoveryApp(self.node)
@@ -439,7 +440,8 @@ class _Parts:
                 self.holder.run(),
                 self.presence.run(),
                 self.stops.run(),
-                apart(self.keys.run),
+                apart(partial(self.keys.run, self.pin_store)),
+                apart(partial(accept_confirmed_keys, node, partial(self.keys.confirm, self.pin_store))),
                 self.stores.run(),
                 *(apart(proxy.run) for proxy in self.proxies),
                 apart(self.durability.run),

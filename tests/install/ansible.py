@@ -19,9 +19,9 @@ import yaml
 
 from lab import Flavor
 from lab.errors import LabError
-from tests.install.installation import Installation, Layout, print_figures, stock_cluster
+from tests.install.installation import PAGE, Installation, Layout, print_figures, stock_cluster
 from tests.install.machine import Machine, until_success
-from tests.install.page import REPOSITORY
+from tests.install.page import REPOSITORY, commands_of
 
 _LAYOUT: Final = Layout("ansible", Flavor.MARIADB, ("db1", "db2", "third"), downloads=("python3-apt",))
 _ROLE: Final = REPOSITORY / "deploy/ansible"
@@ -98,6 +98,8 @@ async def _install(installation: Installation, playbook: Playbook) -> None:
     for server in installation.servers:
         await until_success(server.machine, "journalctl --unit primacy-agent --grep agent.process_found")
         await server.machine.run("grep 'allow_option_file = true' /etc/primacy-agent/agent.toml")
+    (roll,) = commands_of(PAGE, "5. Restart MariaDB with TLS")
+    await installation.roll(installation.nodes[0], roll.text)
     await installation.healthy(installation.nodes[-1])
     assert installation.nodes[-1].host.address in (installation.router.root / "etc/haproxy/haproxy.cfg").read_text()
 

@@ -10,6 +10,7 @@ import contextlib
 import itertools
 import json
 import re
+import shlex
 import shutil
 import tempfile
 import time
@@ -36,6 +37,14 @@ _KEPT_SANDBOX: Final = "/etc/systemd/system/primacy-agent.service.d"
 _KEPT_CERTIFICATE: Final = "/etc/mysql/mariadb.conf.d/zz-primacy-tls.pem"
 """Channels and clients may require TLS by now, so the server keeps using it."""
 _MAX_HOSTS, _MAX_COMMANDS = 4, 10
+"""Besides the roll of MariaDB."""
+_SSH: Final = """\
+#!/bin/sh
+host=$1; shift
+echo "$*" >/root/command; mv /root/command "/root/ssh-$host"
+while [ -e "/root/ssh-$host" ]; do sleep 0.2; done
+"""
+"""The systems have no SSH server. This leaves its command in a file, and `Installation.roll` runs it."""
 _TOKEN: Final = re.compile(r"primacy_(?:join|router|agent)_[\w-]+")
 
 
@@ -105,9 +114,28 @@ class Installation:
         text = command.text.replace("TOKEN", self.tokens.pop(0)) if "TOKEN" in command.text else command.text
         if not text.startswith("primacy"):
             return await machine.run(text)
+        if text.startswith("primacy roll"):
+            return await self.roll(machine, text)
         output = await (until_success(machine, text) if command.only_checks else machine.run_at_terminal(text))
         self.tokens += _TOKEN.findall(output)
         print(_TOKEN.sub("TOKEN", output), end="", flush=True)
+        return output
+
+    async def roll(self, machine: Machine, text: str) -> str:
+        """Run a roll that uses `ssh`, once the status advises it."""
+        await until_success(machine, "(primacy status shop || true) | grep 'primacy roll'")
+        await machine.run(f"printf %s {shlex.quote(_SSH)} >/usr/local/bin/ssh; chmod +x /usr/local/bin/ssh")
+        rolling = asyncio.create_task(machine.run_at_terminal(text))
+
+        def list_requests() -> list[Path]:
+            return list((machine.root / "root").glob("ssh-*"))
+
+        while not rolling.done():
+            await eventually(lambda: rolling.done() or list_requests(), within=WITHIN_S)
+            for request in list_requests():
+                await self.systems[request.name.removeprefix("ssh-")].run(request.read_text())
+                await machine.run(f"rm /root/{request.name}")
+        print(output := await rolling, end="", flush=True)
         return output
 
     async def healthy(self, machine: Machine) -> Any:
@@ -154,9 +182,10 @@ class Installation:
         accounts = await primary.sql("SELECT User, Host FROM mysql.user WHERE User LIKE 'primacy%'")
         assert {row["Host"] for row in accounts} == {node.host.address for node in self.nodes}, accounts
         commands = self.commands_of(PAGE)
+        roll_count = sum(command.text.startswith("primacy roll") for command in commands)
         hosts = {command.host for command in commands}
         assert len(hosts) <= _MAX_HOSTS, hosts
-        assert len(commands) <= _MAX_COMMANDS, commands
+        assert len(commands) - roll_count <= _MAX_COMMANDS, commands
         # The test has entered nothing else, and these commands need no editor.
         assert all(command.text.startswith(("apt install ", "primacy ")) for command in commands), commands
         return {"hosts": len(hosts), "commands": len(commands), "files edited": 0, "pages": 1}

@@ -13,7 +13,11 @@ from typing import Final
 from services.discovery.convert import instance_to_bytes
 from services.discovery.core.detectors.commit_progress import CommitProgress
 from services.discovery.core.detectors.log_gaps import LogGaps
-from services.discovery.core.detectors.log_order import select_first_events, with_state_before_writes
+from services.discovery.core.detectors.log_order import (
+    select_first_events,
+    with_last_state_before_writes,
+    with_state_before_writes,
+)
 from services.discovery.core.detectors.read_only_writes import ReadOnlyWrites
 from services.discovery.core.detectors.semi_sync_waits import SemiSyncWaits
 from services.discovery.core.detectors.setbacks import (
@@ -43,13 +47,16 @@ from services.discovery.core.probes.statements import (
 from services.discovery.core.scheduling.baseline import Baseline, Response
 from services.discovery.ports import Clock
 from services.discovery.probe_calls import not_understood
+from services.shared.mysql.binlog import EVENTS_UP_TO_FIRST_GTID, MIN_EVENTS_UP_TO_FIRST_GTID, first_listed_gtid
 from services.shared.mysql.commit_waits import active, select_blocker, select_disk_activity, select_sessions, wait_cause
 from services.shared.mysql.connect import AnswerPending, ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import (
     AccessDenied,
     ConnectionLost,
+    DowngradeRefused,
     InvalidResponse,
+    KeyRefused,
     MysqlError,
     NotMysql,
     PrivilegeMissing,
@@ -63,7 +70,7 @@ from services.shared.mysql.read_only import read_only_of
 from services.shared.mysql.replication_status import ContactTimes
 from services.shared.mysql.results import Columns, LazyRows, ResultsBroken
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import InstanceKey, is_loopback_host
 from services.shared.topology.process import has_restarted
 from services.shared.topology.reading import FailureKind, ReadingGap, SuspicionCause
 from services.shared.topology.server import WaitCause
@@ -74,6 +81,8 @@ log = logging.getLogger(__name__)
 
 _KINDS: Final = {
     AccessDenied: FailureKind.ACCESS_DENIED,
+    KeyRefused: FailureKind.ACCESS_DENIED,
+    DowngradeRefused: FailureKind.ACCESS_DENIED,
     PrivilegeMissing: FailureKind.PRIVILEGE_MISSING,
     ServerUnreachable: FailureKind.UNREACHABLE,
     ServerTimeout: FailureKind.TIMEOUT,
@@ -94,6 +103,7 @@ _ABOUT_REPLICAS: Final = frozenset({"replicas", "dump_threads", "dump_uuids"})
 """Results that are only understood together."""
 _COMPARED: Final = _ABOUT_REPLICAS | {"replication"}
 """Results that are expensive to parse and usually unchanged since the last probe."""
+_OLDEST_EVENTS: Final = "SHOW BINLOG EVENTS LIMIT {}"
 _MAX_BYTES: Final = 1 << 20
 """Maximum size of the data that a server reports about itself, without GTID sets."""
 _NEED_DISK: Final = frozenset(
@@ -371,6 +381,8 @@ class Session:
         if self._hanging:
             self._check_hanging(connection, dialect)
         rows = self._run(connection, self._statements(dialect, depth, fresh=fresh))
+        if "oldest_events" in rows and self._is_exposed:
+            rows["oldest_events"] = self._read_up_to_first_gtid(connection, rows["oldest_events"])
         static = rows["static"][0] if "static" in rows else None
         if static is not None and self._last.server_uuid != observe.parse_server_uuid(self.key, static):
             self._last = Instance(self.key)
@@ -393,7 +405,7 @@ class Session:
             asked |= select_after_reset(dialect, self._last, seen, has_position="binary_log" in read)
         if select_events := self._writes.select_events(seen):
             asked["binlog_events"] = select_events
-        if not self._hanging and (select_first := select_first_events(self._last, seen)):
+        if not self._hanging and not self._is_exposed and (select_first := select_first_events(self._last, seen)):
             asked["first_events"] = select_first
         cause = wait_cause(dialect.flavor, rows.get("commit_waits", ()), log_locked=bool(self._hanging))
         if cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):
@@ -420,6 +432,8 @@ class Session:
             self._search_log_gaps(connection, seen, depth)
         seen = self._log_gaps.with_skip_trace(seen)
         seen = with_state_before_writes(self._last, seen, first_events)
+        if self._is_exposed:
+            seen = with_last_state_before_writes(self._last, seen)
         seen = self._writes.with_write_time(seen, events, now)
         seen = self._commits.with_commit_wait(self._last, seen, cause, activity, rows.get("status", ()), now)
         seen = self._semi_sync_waits.with_wait_start_time(seen, rows.get("status", ()), self._begin_time)
@@ -434,8 +448,26 @@ class Session:
         self._is_fresh = fresh and self._status_hangs  # The process was left out then.
         return seen
 
+    @property
+    def _is_exposed(self) -> bool:
+        """Whether the connection crosses a network without TLS, although the settings ask for that."""
+        connection = self._connection
+        if connection is None or self._settings.tls is None:
+            return False
+        return not connection.is_encrypted and not is_loopback_host(connection.peer)
+
+    def _read_up_to_first_gtid(self, connection: MysqlConnection, events: LazyRows) -> LazyRows:
+        """Return the oldest events, one more at a time: the statement behind the first GTID may contain a hash."""
+        for count in range(len(events) + 1, EVENTS_UP_TO_FIRST_GTID + 1):
+            if len(events) < max(count - 1, MIN_EVENTS_UP_TO_FIRST_GTID) or first_listed_gtid(events) is not None:
+                break
+            events = self._run(connection, {"oldest_events": _OLDEST_EVENTS.format(count)}).get("oldest_events", events)
+        return events
+
     def _statements(self, dialect: Dialect, depth: ProbeDepth, *, fresh: bool) -> Mapping[str, str]:
         statements = choose_statements(dialect, depth, self._last, fresh=fresh)
+        if "oldest_events" in statements and self._is_exposed:
+            statements = {**statements, "oldest_events": _OLDEST_EVENTS.format(MIN_EVENTS_UP_TO_FIRST_GTID)}
         if self._hanging:
             statements = {name: sql for name, sql in statements.items() if name not in _NEED_DISK}
         if self._hanging or self._commits.stands_still:

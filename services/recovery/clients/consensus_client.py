@@ -256,24 +256,6 @@ class ConsensusClient:
         request.expected_version = entry.version
         return await _call("", self.records.UpdateCluster(request, **_within()))
 
-    async def pin_server_key(self, node: str, instance: InstanceKey, fingerprint: str) -> None:
-        """Pin the key of a server; raise `JournalRefused` if another one is pinned, or `JournalUnavailable`."""
-        request = state_pb2.PinServerKeyRequest(
-            request_id=str(new_uuid()),
-            owner=node or "recovery",
-            instance=key_to_proto(instance),
-            fingerprint=fingerprint,
-            force=True,
-        )
-        await _call("", self.state.PinServerKey(request, timeout=_WRITE_TIMEOUT_S))
-
-    async def delete_server_key(self, node: str, instance: InstanceKey) -> None:
-        """Delete the pin of a rebuilt server; raise `JournalRefused` if it has none, or `JournalUnavailable`."""
-        request = registry_pb2.DeleteServerKeyRequest(
-            request_id=str(new_uuid()), owner=node or "recovery", reason="rebuild", instance=key_to_proto(instance)
-        )
-        await _call("", self.registry.DeleteServerKey(request, timeout=_WRITE_TIMEOUT_S))
-
     async def record_certificate(self, certificate: registry_pb2.IssuedCertificate) -> None:
         """Record a certificate that this node has signed; raise `JournalRefused` or `JournalUnavailable`."""
         request = state_pb2.RecordCertificateRequest(request_id=str(new_uuid()), certificate=certificate)

@@ -43,7 +43,14 @@ from services.recovery.execute.session import Session
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
 from services.recovery.export.errors import ExportFailed
-from services.shared.mysql.errors import ConnectionLost, MysqlError, PrivilegeMissing, ServerTimeout, StatementFailed
+from services.shared.mysql.errors import (
+    ConnectionLost,
+    KeyRefused,
+    MysqlError,
+    PrivilegeMissing,
+    ServerTimeout,
+    StatementFailed,
+)
 from services.shared.mysql.extra_transactions import Same, compare
 from services.shared.runtime.clock import monotonic_s, sleep
 from services.shared.topology.instance import Instance
@@ -211,6 +218,8 @@ def clone(work: AnyWork) -> StepResult:
         _copy(work, Clone(donor, login.user), login.password)
     except ConnectionLost, ServerTimeout:
         is_confirmed = False
+    except KeyRefused as refused:
+        return build_skipped_copy_result(work.number, describe(refused))
     except (StatementFailed, PrivilegeMissing) as refused:
         if refused.number != _NOT_RESTARTED:
             with suppress(MysqlError, HoldOver):  # `read_only` is on in any case.

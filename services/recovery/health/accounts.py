@@ -253,6 +253,16 @@ def _report_changed_password(user: str, source: InstanceKey, *, needs_key: bool)
     )
 
 
+def report_excess_privileges(primary: InstanceKey) -> Condition:
+    """Return the problem of an account that `primacy init` of 0.4.0 has created."""
+    return report_not_ready(
+        "privileges-excessive",
+        "primacy's account can change other accounts, and new hosts get no accounts until that is corrected",
+        f"as root on a node, pipe the output of `primacy access accounts create` into `mysql` on {primary}",
+        primary,
+    )
+
+
 def build_password_hashes_query(user: str) -> str:
     """Return the statement for `has_other_password`. A secondary password or method counts as an unknown hash.
 

@@ -36,6 +36,7 @@ from services.recovery.core.rules.advice.durability import advise_relocation_for
 from services.recovery.core.rules.advice.refusal import advise_refused_dry_run, why_refused
 from services.recovery.core.rules.decision.registry_gates import Closed
 from services.recovery.health.agents import Reports
+from services.recovery.health.encryption import check_encryption, check_keys_of_primary
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.replicas import check_for_ready_replica, find_server_problems
 from services.recovery.health.starts import check_starts
@@ -246,7 +247,9 @@ def assess_failover_readiness(
             f"; {lost} could not replicate from it" if lost else ""
         )
     if primary is not None:
+        problems[:0] = check_keys_of_primary(cluster, primary)
         problems += (*find_server_problems(cluster, primary), *check_starts(cluster, primary, reports))
+    problems += check_encryption(cluster)
     for server in members:  # A drain takes a candidate or an acknowledging replica away, as its operator knows.
         if server.downtime is not None and server.downtime.is_drain:
             problems = [_excuse_by_drain(cause, server.key, server.downtime.owner) for cause in problems]

@@ -40,6 +40,7 @@ from services.recovery.core.rules.decision.healing import (
     is_back,
 )
 from services.recovery.health.apply_time import MIN_NOTABLE_WAIT
+from services.recovery.health.encryption import KEY_CHANGED, NO_TLS
 from services.recovery.health.protection import NOT_PROTECTED
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.sentences import Sentence, format_age, format_names, format_span
@@ -298,7 +299,8 @@ def _describe_working_writes(health: pb.ClusterHealth, causes: Sequence[Conditio
         why += _predict_failover(health, facts)
     if len({cause.instance for cause in certain_causes if cause.reason in _DAMAGE}) > 1:
         why.append(_Problem([Sentence.ONE_AT_A_TIME()]))
-    why += _describe_missing_tls(facts)
+    if all(cause.reason != NO_TLS for cause in alarms):
+        why += _describe_missing_tls(facts)
     return _Present(pb.Story.WRITES_WORK, sentence(on_primary=on_primary), why, [*waits, *problems])
 
 
@@ -329,6 +331,9 @@ def _describe_outage(health: pb.ClusterHealth, causes: Sequence[Condition], fact
     endpoints = (str(server.key) for server in facts.cluster.servers)
     down = [endpoint for endpoint in endpoints if endpoint not in already_named and facts.find_down_server(endpoint)]
     why = [leading, *([_Problem([_phrase_down_servers(down, facts)])] if down else ())]
+    why += (
+        _quote_evidence(other) for other in causes if (other.reason, other.instance) == (KEY_CHANGED, health.primary)
+    )
     if facts.running and (facts.running.kind.concerns_replicas or str(facts.running.failed) == health.primary):
         needs_operator = _outlasts_recovery(cause, facts.running, facts)
         return _Present(writes, now, [*why, *running], [leading] if needs_operator else running)
@@ -469,7 +474,7 @@ def _rank_urgency(cause: Condition, facts: ClusterFacts) -> tuple[bool, bool, bo
     rank = _ORDER.index(Condition.TYPE_MONITORED if _is_about_down_server(cause, facts) else cause.type)
     # A running recovery cannot end without a leader, so waiting for it is no advice then.
     stalls_recovery = cause.reason == "no-quorum" and facts.running is not None
-    can_wait = cause.reason == STARTS_WRITABLE  # It may be months old, and must not hide what has just failed.
+    can_wait = cause.reason in (STARTS_WRITABLE, NO_TLS)  # These may be months old, and must not hide a new failure.
     is_critical = cause.severity == SEVERITY_CRITICAL
     return not is_critical, not stalls_recovery, can_wait, rank, not facts.is_replaced(cause.instance)
 
@@ -659,7 +664,7 @@ def _describe_lowered_durability(facts: ClusterFacts) -> Iterator[_Problem]:
 
 
 def _describe_missing_tls(facts: ClusterFacts) -> Iterator[_Problem]:
-    """Yield one remark for all servers that cannot encrypt. It raises no alarm, because a failover works."""
+    """Yield one remark for all servers that cannot encrypt, where that raises no alarm, as on loopback."""
     if servers := [server for server in facts.cluster.servers if server.has_tls is False]:
         names = format_names([facts.format_name(server.key) for server in servers])
         yield _Problem([Sentence.NOT_ENCRYPTED(servers=names, remedy=missing_tls_remedy(servers[0]))])
@@ -667,7 +672,7 @@ def _describe_missing_tls(facts: ClusterFacts) -> Iterator[_Problem]:
 
 def _predict_failover(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem]:
     ready = _get_condition(health, Condition.TYPE_FAILOVER_READY)
-    is_only_noted = ready.reason == ROUTER_UNCHECKED and not ready.further_causes
+    is_only_noted = all(cause.reason in (ROUTER_UNCHECKED, NO_TLS) for cause in (ready, *ready.further_causes))
     if (ready.status == Condition.STATUS_TRUE or is_only_noted) and health.rehearsal.successor:
         is_lossless = health.rehearsal.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE
         sentence = Sentence.LOSSLESS_FAILOVER if is_lossless else Sentence.LOSSY_FAILOVER

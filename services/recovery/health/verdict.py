@@ -28,7 +28,7 @@ _CONSEQUENCE_PENDING_FOR: Final = timedelta(seconds=20)
 _MAX_FURTHER_CAUSES: Final = 10
 DATA_CENTER_LOST: Final = "data-center-lost"
 NODE_DOWN: Final = "node-down"
-_WITHOUT_FAILOVER: Final = frozenset({"policy", "downtime", "no-replica", "failover-refused"})
+_WITHOUT_FAILOVER: Final = frozenset({"policy", "downtime", "no-replica", "failover-refused", "key-changed"})
 _FIRST_REPORT: Final = Advice.of(WaitUntil("the analysis service has reported")) | by_hand(
     "see the log of the analysis service"
 ).when("this persists")

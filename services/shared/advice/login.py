@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from services.shared.mysql.dialect import literal
+from services.shared.mysql.pins import KEY_REFUSED, TLS_WITHDRAWN
 from services.shared.topology.channel import NO_PUBLIC_KEY, TLS_REQUIRED, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
@@ -40,6 +41,9 @@ _REMEDIES: Final = {
     (1142, 1143, 1227, 1370): "give primacy's account on {server} the privileges in docs/reference/accounts.md",
     (NO_PUBLIC_KEY,): "let the nodes verify {server}: set mysql.tls_ca_file or mysql.server_key_file in primacy.toml",
     (TLS_REQUIRED,): ENABLE_TLS,
+    (KEY_REFUSED,): "if {server} was rebuilt or got new keys, run `primacy server key delete {server}`",
+    (TLS_WITHDRAWN,): "set ssl_cert and ssl_key on {server} again, and restart it; "
+    "if it is meant to have no certificate, run `primacy server key delete {server}`",
 }
 """By the error numbers of MySQL and MariaDB."""
 _FIRST_SERVER_ERROR: Final = 1000
@@ -60,6 +64,15 @@ INCONCLUSIVE_FAILURES: Final = {
     FailureKind.NAME_NOT_RESOLVED: ("its host name does not resolve", "correct its name or the DNS configuration"),
 }
 """Probe failures that do not show whether the server is dead, with cause and work."""
+_UNPINNED: Final = {
+    KEY_REFUSED: "its keys are not the pinned ones, so it gets no password",
+    TLS_WITHDRAWN: "it no longer offers TLS, so it gets no statement",
+}
+
+
+def has_unpinned_keys(server: Instance) -> bool:
+    """Return whether the last probe of a server has withheld the password, because the server has other keys."""
+    return server.reading.is_rejected and server.reading.error_number == KEY_REFUSED
 
 
 def explain_failed_probe(server: Instance) -> tuple[str, str]:
@@ -69,6 +82,8 @@ def explain_failed_probe(server: Instance) -> tuple[str, str]:
     cause, remedy = INCONCLUSIVE_FAILURES[reading.failure_kind]
     if reading.failure_kind is FailureKind.ACCESS_DENIED and reading.error_number:
         remedy = own_login_remedy(reading.error_number, server.key) or remedy
+        if reading.error_number in _UNPINNED:
+            return _UNPINNED[reading.error_number], remedy
     return f"{cause}: {reading.error}" if reading.error else cause, remedy
 
 

@@ -15,6 +15,7 @@ from services.shared.topology.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 
 MARIADB_GTID: Final = re.compile(r"\b(\d{1,10})-(\d{1,10})-(\d{1,20})\b")
 MAGIC: Final = b"\xfebin"
+MIN_EVENTS_UP_TO_FIRST_GTID: Final = 4
 EVENTS_UP_TO_FIRST_GTID: Final = 6
 """How many events of a MariaDB file include the GTID of its first transaction.
 

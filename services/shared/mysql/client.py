@@ -21,7 +21,7 @@ import pymysql
 from pymysql.constants import CLIENT, COMMAND
 from pymysql.protocol import FieldDescriptorPacket, MysqlPacket
 
-from services.shared.mysql.pins import NO_KEY, hash_certificate, hash_rsa_key
+from services.shared.mysql.pins import KEY_REFUSED, NO_KEY, hash_certificate, hash_rsa_key
 from services.shared.mysql.results import MAX_ANSWER, MAX_COLUMNS
 
 _Connection: Any = pymysql.Connection  # The type stubs lack the overridden members.
@@ -29,8 +29,6 @@ _MySQLResult: Any = pymysql.connections.MySQLResult
 
 TOO_LONG: Final = 2020
 """MySQL's error number for a response that exceeds the client's limit."""
-KEY_REFUSED: Final = 2062
-"""MySQL's error number for an insecure call; here, the key of a server is not a pinned one."""
 MAX_EVENT: Final = 128 << 20
 """Limit for an event of a binary log: both images of a row that fills MySQL's default `max_allowed_packet`."""
 
@@ -143,6 +141,8 @@ class Client(_Connection):  # type: ignore[misc]
         self._login_timeout_s = login_timeout_s
         self._is_aborted = is_aborted
         self.is_encrypted = False
+        self.certificate = ""
+        """The fingerprint of the server's certificate; empty without TLS."""
         self.is_logging_in = False
         """Whether the server may be checking the login. Then `is_aborted` ends a wait, and the socket stays open."""
         self._received = 0
@@ -187,6 +187,7 @@ class Client(_Connection):  # type: ignore[misc]
             if self._ssl_required or self.ctx.verify_mode:
                 raise
             raise NoCommonTls from None
+        self.certificate = hash_certificate(self._sock.getpeercert(binary_form=True) or b"")
         self.is_logging_in = True
 
     @property
@@ -203,11 +204,6 @@ class Client(_Connection):  # type: ignore[misc]
     def _require_key(self, fingerprint: str) -> None:
         if refusal := self._verify_key(fingerprint):
             raise pymysql.OperationalError(KEY_REFUSED, refusal)
-
-    @property
-    def certificate(self) -> str:
-        """The fingerprint of the server's certificate; empty without TLS."""
-        return hash_certificate(self._sock.getpeercert(binary_form=True) or b"") if self.is_encrypted else ""
 
     def read_rsa_key(self) -> str:
         """Return the fingerprint of the key that would protect the password without TLS; only after the login."""
@@ -280,7 +276,7 @@ class Client(_Connection):  # type: ignore[misc]
 
     def _process_auth(self, plugin_name: bytes, auth_packet: Any, handler: Any = None) -> Any:
         method = plugin_name.decode(errors="replace")
-        if method not in _METHODS:
+        if method not in _METHODS and self.password:
             raise pymysql.OperationalError(
                 _NOT_LOADED, f"the server requests authentication by {method[:64]!r}, which could reveal the password"
             )

@@ -14,12 +14,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import lru_cache, partial
-from typing import Final, Protocol, Self
+from typing import Final, NamedTuple, Protocol, Self
 
 import pymysql
 from pymysql.constants import CLIENT, COMMAND
 
-from services.shared.mysql.client import KEY_REFUSED, CertificateUntrusted, Client, LoginUnanswered, NoCommonTls
+from services.shared.mysql.client import CertificateUntrusted, Client, LoginUnanswered, NoCommonTls
 from services.shared.mysql.dialect import Dialect, flavor_of
 from services.shared.mysql.errors import (
     UNKNOWN_HOST,
@@ -39,7 +39,7 @@ from services.shared.mysql.errors import (
     translated,
 )
 from services.shared.mysql.login_attempts import Login, LoginAttempts
-from services.shared.mysql.pins import may_grow, requires_tls
+from services.shared.mysql.pins import NO_KEY, TLS_WITHDRAWN, may_grow, requires_tls
 from services.shared.mysql.results import (
     RECEIVE_SIZE,
     Columns,
@@ -53,6 +53,7 @@ from services.shared.mysql.results import (
 )
 from services.shared.mysql.tcp import ADDRESSES
 from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.system import new_uuid
 from services.shared.topology.channel import TLS_REQUIRED
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -70,6 +71,8 @@ _HANDSHAKES: Final = 2
 """One failed handshake does not show that a server lacks TLS: it also ends one for which this process was too slow."""
 _TLS_RETRY_S: Final = 600.0
 """How long logins leave out a TLS handshake that has failed, unless the server's version changes."""
+_KEY_RETRY_S: Final = 3600.0
+"""How long a refusal of a server's keys is repeated while its certificate and its pin stay the same."""
 _SOCKET_OPTIONS: Final = (
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
@@ -117,6 +120,15 @@ class KeyPins(Protocol):
         """Return why a server with this key must not get the password, empty = it may; its first key is pinned."""
 
 
+class _RefusedKey(NamedTuple):
+    """A login that was broken off, with the pin and the certificate of that time; `end_s` is monotonic."""
+
+    error: KeyRefused
+    pin: str
+    certificate: str
+    end_s: float
+
+
 @dataclass(frozen=True, slots=True)
 class ConnectionSettings:
     """Options that are the same for many servers.
@@ -144,6 +156,7 @@ class ConnectionSettings:
         accepted_passwords: The last two passwords with which a login succeeded on any server, the newer one last.
         attempts: The logins that servers have not answered yet.
         failed_handshakes: The version of each server whose optional TLS has failed, and the monotonic time of that.
+        refused_keys: The servers whose last login has ended with a key that is not pinned.
     """
 
     user: str
@@ -168,6 +181,7 @@ class ConnectionSettings:
     accepted_passwords: list[str] = field(default_factory=list, compare=False, repr=False)
     attempts: LoginAttempts = field(default_factory=LoginAttempts, compare=False, repr=False)
     failed_handshakes: dict[InstanceKey, tuple[str, float]] = field(default_factory=dict, compare=False, repr=False)
+    refused_keys: dict[InstanceKey, _RefusedKey] = field(default_factory=dict, compare=False, repr=False)
 
     def current_password(self) -> str:
         """Return the password for a new login."""
@@ -233,6 +247,9 @@ class MysqlConnection:
         self._aborted = False
         self._link: Client | None = None
         self._hides_threads = False
+        self._certificate = ""  # That of the last handshake with TLS, also if its login has failed.
+        self.password = ""
+        """The password of the last login."""
         self._asked: tuple[str, ...] = ()  # Statements sent by `ask`, until their response was read.
         self._received = b""  # The response so far.
         self._lengths: dict[tuple[str, ...], int] = {}  # Size of the last response to the same statements.
@@ -272,11 +289,16 @@ class MysqlConnection:
     def _log_in(self, password: str) -> None:
         settings, login = self._settings, Login(self.key, self._settings.user, password)
         settings.attempts.await_turn(login, settings.read_timeout.total_seconds() / 2, lambda: self._aborted)
+        self._repeat_key_refusal()
+        self.password = password
         try:
             self._open_best_transport(password)
         except LoginUnanswered as unanswered:
             raise settings.attempts.keep_unanswered(login, unanswered.connection) from None
-        except KeyRefused:
+        except KeyRefused as refusal:
+            if self._pin:
+                end_s = monotonic_s() + _KEY_RETRY_S
+                settings.refused_keys[self.key] = _RefusedKey(replace(refusal), self._pin, self._certificate, end_s)
             raise
         except AccessDenied as refusal:
             settings.attempts.note_refusal(login, refusal)
@@ -288,12 +310,55 @@ class MysqlConnection:
                 "the server no longer offers TLS, so it gets no statement; give it a certificate, or if it is meant to"
                 f" have none, run `primacy server key delete {self.key}`"
             )
-            raise DowngradeRefused(str(self.key), KEY_REFUSED, problem)
+            raise DowngradeRefused(str(self.key), TLS_WITHDRAWN, problem)
+
+    def _repeat_key_refusal(self) -> None:
+        """Raise `KeyRefused` again if nothing has changed since the last login of this process.
+
+        A refusal breaks off the handshake, and after 100 of these in a row, MySQL blocks the host (error 1129). So the
+        certificate is read with a complete login instead, without a password. It names a random user, because failed
+        logins may lock or delay an account.
+        """
+        settings = self._settings
+        refused = settings.refused_keys.pop(self.key, None)
+        if refused is None or refused.pin != self._pin or refused.end_s < monotonic_s():
+            return
+        self._certificate = ""
+        self._settings = replace(settings, user=f"primacy_{new_uuid().hex[:16]}", pins=None, verified_only=False)
+        try:
+            self._open_session("", with_tls=bool(refused.certificate), only_logs_in=True)
+            self.quit()
+        except AccessDenied, StatementFailed, NoCommonTls:
+            pass
+        except LoginUnanswered as unanswered:
+            unanswered.connection.close()
+        finally:
+            self._settings = settings
+        if self._certificate == refused.certificate:
+            settings.refused_keys[self.key] = refused
+            raise replace(refused.error)
+
+    @property
+    def _pin(self) -> str:
+        return "" if self._settings.pins is None else self._settings.pins.pin_of(self.key)
 
     @property
     def _has_offered_tls(self) -> bool:
-        pins = self._settings.pins
-        return self._settings.tls is not None and pins is not None and requires_tls(pins.pin_of(self.key))
+        return self._settings.tls is not None and requires_tls(self._pin)
+
+    @property
+    def has_pinned_key(self) -> bool:
+        return self._pin not in ("", NO_KEY)
+
+    @property
+    def has_known_certificate(self) -> bool:
+        """Whether the session has TLS with a certificate that is verified or pinned, or that nothing checks."""
+        settings = self._settings
+        if self._link is None or not self._link.is_encrypted:
+            return False
+        if settings.pins is None or self._link.ctx.verify_mode:
+            return True
+        return not settings.pins.verify(self.key, self._link.certificate)
 
     def _open_best_transport(self, password: str) -> None:
         """Log in with TLS if the settings and the server allow it, and otherwise without."""
@@ -354,7 +419,10 @@ class MysqlConnection:
             self._socket.setsockopt(*option)
         try:
             self._link = self._make_link(password, with_tls=with_tls)
-            self._link.connect(self._socket)
+            try:
+                self._link.connect(self._socket)
+            finally:
+                self._certificate = self._link.certificate or self._certificate
             if self._aborted:
                 raise TimeoutError
             if only_logs_in:

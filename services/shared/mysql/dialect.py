@@ -85,6 +85,16 @@ class Statement:
 
         return _QUOTED.sub(filled, self.text)
 
+    @property
+    def has_secret(self) -> bool:
+        return bool(self._secret) and self.sql() != self.text
+
+    def split_at_secret(self) -> tuple[str, str, str]:
+        """Return the text before the literal of the secret, the secret, and the text after it."""
+        assert self._secret is not None
+        mask = next(match for match in _QUOTED.finditer(self.text) if match["keyword"] and match["quoted"] == MASK)
+        return self.text[: mask.start("quoted")], self._secret, self.text[mask.end() :]
+
     def hidden(self, text: str) -> str:
         """Return a text from elsewhere with the secret replaced."""
         return text.replace(literal(self._secret)[1:-1], "***").replace(self._secret, "***") if self._secret else text

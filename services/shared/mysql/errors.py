@@ -12,7 +12,8 @@ from typing import Final
 
 import pymysql
 
-from services.shared.mysql.client import KEY_REFUSED, TOO_LONG
+from services.shared.mysql.client import TOO_LONG
+from services.shared.mysql.pins import KEY_REFUSED
 from services.shared.mysql.results import Row
 from services.shared.topology.channel import TLS_REQUIRED
 

@@ -12,11 +12,15 @@ import re
 from functools import lru_cache
 from typing import Final
 
+lazy from nacl.bindings import crypto_scalarmult_ed25519_base
+
+SALTED_PREFIX_LENGTH: Final = 27
+"""A hash of `caching_sha2_password` begins with its format, its thousands of rounds and its salt."""
 _NATIVE: Final = re.compile(rb"\*[0-9A-F]{40}")
-_CACHING_SHA2: Final = re.compile(rb"\$A\$(0[01][0-9A-F])\$(.{20})(.{43})", re.DOTALL)
-"""Thousands of rounds, salt and digest. More than 31,000 rounds take too long to compare; the default is 5,000."""
-_PBKDF2: Final = re.compile(rb"\$B\$(0[0-9A-F]{2})\$(.{20})(.{88})", re.DOTALL)
-"""The same for the format `PBKDF2_SHA512` of MySQL 9.7, up to 255,000 rounds; the default is 10,000."""
+_CRYPT_PREFIX: Final = re.compile(rb"\$A\$(0[01][0-9A-F])\$(.{20})", re.DOTALL)
+"""More than 31,000 rounds take too long to compare; the default is 5,000 or 10,000."""
+_PBKDF2_PREFIX: Final = re.compile(rb"\$B\$(0[0-9A-F]{2})\$(.{20})", re.DOTALL)
+"""The format `PBKDF2_SHA512` of MySQL 9.7, up to 255,000 rounds."""
 _ALPHABET: Final = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
 
@@ -43,16 +47,28 @@ def derive_salt(user: str, password: str) -> str:
     return hashlib.scrypt(password.encode(), salt=f"primacy {user}".encode(), n=1 << 14, r=8, p=1, dklen=10).hex()
 
 
+def ed25519_hash(password: str) -> str:
+    """Return the `authentication_string` of a password for MariaDB's `ed25519`: a public key."""
+    scalar = hashlib.sha512(password.encode()).digest()[:32]
+    return base64.b64encode(crypto_scalarmult_ed25519_base(scalar)).decode().rstrip("=")
+
+
 @lru_cache(maxsize=4096)
+def complete_salted_hash(password: str, prefix: bytes) -> bytes | None:
+    """Return the hash of a password with the format and the salt of a prefix; None if that is not known here."""
+    if match := _CRYPT_PREFIX.fullmatch(prefix):
+        return prefix + _sha256_crypt(password.encode(), match[2], 1000 * int(match[1], 16))
+    if match := _PBKDF2_PREFIX.fullmatch(prefix):
+        return prefix + _pbkdf2(password.encode(), match[2], 1000 * max(1, int(match[1], 16)))
+    return None
+
+
 def is_password_of(password: str, authentication_string: bytes) -> bool | None:
     """Return whether a hash is that of a password; None unless it is a native or a `caching_sha2_password` hash."""
     if _NATIVE.fullmatch(authentication_string):
         return native_hash(password).encode() == authentication_string
-    if match := _CACHING_SHA2.fullmatch(authentication_string):
-        return _sha256_crypt(password.encode(), match[2], 1000 * int(match[1], 16)) == match[3]
-    if match := _PBKDF2.fullmatch(authentication_string):
-        return _pbkdf2(password.encode(), match[2], 1000 * max(1, int(match[1], 16))) == match[3]
-    return None
+    expected = complete_salted_hash(password, authentication_string[:SALTED_PREFIX_LENGTH])
+    return None if expected is None else expected == authentication_string
 
 
 def _pbkdf2(secret: bytes, salt: bytes, rounds: int) -> bytes:

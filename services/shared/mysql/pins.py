@@ -9,16 +9,23 @@
 | `tls:CERTIFICATE none` | had neither, and offered TLS later | never: any program could have offered that |
 
 A pin only grows. A server that accepts a login has proven nothing, because it may accept any, so no login replaces a
-fingerprint.
+fingerprint. Only the agent on the server's host can, and an operator.
 """
 
 from __future__ import annotations
 
 import hashlib
+import re
+from collections.abc import Iterable
 from typing import Final
 
 NO_KEY: Final = "none"
+KEY_REFUSED: Final = 2062
+"""MySQL's error number for an insecure call; here, the key of a server is not a pinned one."""
+TLS_WITHDRAWN: Final = 2026
+"""MySQL's error number for a failure of TLS; here, a server with a pinned certificate offers none."""
 _CERTIFICATE: Final = "tls:"
+_FINGERPRINT: Final = re.compile(r"(tls|rsa):[0-9a-f]{64}")
 
 
 def hash_certificate(der: bytes) -> str:
@@ -62,3 +69,9 @@ def with_keys(pin: str, certificate: str, rsa_key: str) -> str:
     if pin in ("", certificate) and rsa_key == NO_KEY:
         return certificate
     return f"{certificate} {rsa_key}" if pin in ("", certificate, rsa_key) else pin
+
+
+def with_confirmed_keys(pin: str, fingerprints: Iterable[str]) -> str:
+    """Return a pin in which some fingerprints replace those of their kind. It still requires TLS if it did."""
+    by_kind = {fingerprint[:4]: fingerprint for fingerprint in fingerprints if _FINGERPRINT.fullmatch(fingerprint)}
+    return " ".join(by_kind.get(pinned[:4], pinned) for pinned in pin.split())

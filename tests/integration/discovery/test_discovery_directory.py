@@ -8,7 +8,14 @@ from typing import Any
 
 import grpc
 import pytest
-from primacy.consensus.v1 import cluster_pb2, journal_pb2, journal_pb2_grpc, primary_pb2
+from primacy.consensus.v1 import (
+    cluster_pb2,
+    journal_pb2,
+    journal_pb2_grpc,
+    primary_pb2,
+    registry_pb2,
+    registry_pb2_grpc,
+)
 from primacy.topology.v1 import topology_pb2
 
 from lab import Lab, LabInstance
@@ -19,6 +26,14 @@ from tests.integration.discovery.discovery_world import Watch
 
 CLUSTER_ID = "11111111-2222-3333-4444-555555555555"
 SLOW = {"POLL": "30s", "PRIMARY_POLL": "30s"}
+
+
+class EmptyRegistry(registry_pb2_grpc.RegistryServiceServicer):
+    """Has no pins. Discovery sends its password only when it knows that."""
+
+    async def WatchRegistry(self, request: Any, context: Any) -> AsyncIterator[registry_pb2.WatchRegistryResponse]:
+        yield registry_pb2.WatchRegistryResponse(complete=True)
+        await asyncio.Event().wait()
 
 
 class FakeDirectory(journal_pb2_grpc.JournalServiceServicer):
@@ -35,6 +50,7 @@ class FakeDirectory(journal_pb2_grpc.JournalServiceServicer):
         """Listen, on the same port as before."""
         self._server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
         journal_pb2_grpc.add_JournalServiceServicer_to_server(self, self._server)
+        registry_pb2_grpc.add_RegistryServiceServicer_to_server(EmptyRegistry(), self._server)  # type: ignore[abstract]
         self.port = self._server.add_insecure_port(f"127.0.0.1:{self.port}")
         await self._server.start()
 
@@ -138,6 +154,8 @@ async def test_directory_that_comes_late_or_goes_is_no_trouble(
 ) -> None:
     fleet = await lab.deploy("p -> r1")
     await registry.stop()
+    # Without the pins, only a server that has the password in its cache can be read.
+    await fleet["p"].query("SELECT 1", account=fleet.credentials.reader)
     discovery = await start_discovery(
         fleet, seeds=[fleet["p"].endpoint], CONSENSUS_ENDPOINT=f"127.0.0.1:{registry.port}"
     )
@@ -147,6 +165,7 @@ async def test_directory_that_comes_late_or_goes_is_no_trouble(
         await registry.start()
         registry.publish(fleet["p"], 1)
         await eventually(lambda: list(watch.clusters) == [CLUSTER_ID], within=10)
+        await eventually(lambda: len(watch.instances) == 2 and watch[fleet["r1"].endpoint].replicating, within=20)
         assert {one.cluster_id for one in watch.instances.values()} == {CLUSTER_ID}
         await registry.stop()
         fleet["p"].kill()

@@ -14,10 +14,13 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from lab import Flavor, Lab, LabInstance
 from lab.packages import PackageSource
 from lab.stores import find_program
-from services.recovery.clients.server_keys import ServerKeys
+from services.shared.group.server_keys import ServerKeys
 from services.shared.mysql.access import MysqlAccess, tls_context
+from services.shared.mysql.account_sql import set_password_statements
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
+from services.shared.mysql.dialect import MASK, Statement
 from services.shared.mysql.errors import AccessDenied, KeyRefused, MysqlError
+from services.shared.mysql.shared_secret import protect, require_genuine
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.key import InstanceKey
 from tests.support.server_certificates import (
@@ -31,10 +34,6 @@ from tests.support.server_certificates import (
 PLUGINS = PackageSource("MariaDB plugins", "bookworm", ("mariadb-server",), "10.11.")
 
 
-async def never_written(server: InstanceKey, fingerprint: str) -> None:
-    raise AssertionError
-
-
 @pytest.mark.mysql
 async def test_server_with_another_key_gets_no_password_until_its_pin_is_deleted() -> None:
     async with Lab() as lab:
@@ -42,10 +41,7 @@ async def test_server_with_another_key_gets_no_password_until_its_pin_is_deleted
         server, account = fleet.primary, fleet.credentials.management
         key = InstanceKey(server.host, server.port)
         plain = ConnectionSettings(account.user, account.password, read_timeout=timedelta(seconds=20))
-        logins = [
-            (replace(plain, tls=tls), ServerKeys(never_written))
-            for tls in (None, tls_context(None, verify_names=False))
-        ]
+        logins = [(replace(plain, tls=tls), ServerKeys()) for tls in (None, tls_context(None, verify_names=False))]
 
         async def log_in_uncached(settings: ConnectionSettings, pins: ServerKeys | None) -> None:
             await server.execute("FLUSH LOCAL PRIVILEGES")
@@ -77,7 +73,7 @@ async def test_server_with_another_key_gets_no_password_until_its_pin_is_deleted
 
 def with_defaults(server: LabInstance, directory: Path, pin: str = "", **settings: object) -> ConnectionSettings:
     """Return recovery's connection settings, with the pin that the registry has for a server."""
-    account, pins = server.credentials.management, ServerKeys(never_written)
+    account, pins = server.credentials.management, ServerKeys()
     stored = [pb.RegistryItem(server_key=pb.ServerKey(instance=server.endpoint, fingerprint=pin))] if pin else []
     pins.apply(pb.WatchRegistryResponse(changed=stored, complete=True), first=True)
     access = MysqlAccess(mysql_user=account.user, mysql_password_file=account.password_file(directory), **settings)
@@ -171,3 +167,44 @@ async def test_account_with_ed25519_logs_in(tmp_path: Path) -> None:
         assert not is_encrypted(server, settings)
         with pytest.raises(AccessDenied, match="1045"):
             is_encrypted(server, replace(settings, password="wrong", read_password=None))
+        with closing(session_of(server, with_defaults(server, tmp_path, "rsa:0"))) as session:
+            require_genuine(session, [settings.password])
+
+
+def session_of(server: LabInstance, settings: ConnectionSettings) -> MysqlConnection:
+    return MysqlConnection.connect(InstanceKey(server.host, server.port), settings)
+
+
+@pytest.mark.parametrize(
+    "flavor", [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
+)
+async def test_server_with_another_certificate_must_know_the_hash(flavor: Flavor, tmp_path: Path) -> None:
+    async with Lab() as lab:
+        server = (await lab.deploy("p", flavor=flavor)).primary
+        await restart_with_certificate(server)
+        settings = with_defaults(server, tmp_path)
+        assert is_encrypted(server, settings)
+        await restart_with_certificate(server)
+        with closing(session_of(server, settings)) as session:
+            await server.execute(*set_password_statements(settings.user, "next", retain_current=True))
+            assert not session.has_known_certificate
+            for password in (settings.password, "next"):
+                require_genuine(session, [password])
+            # A false server accepts any login, so it has no account with the password.
+            await server.execute(*set_password_statements(settings.user, "other", retain_current=False))
+            with pytest.raises(KeyRefused, match="no password was sent"):
+                protect(session, Statement(f"CLONE INSTANCE FROM a@b:1 IDENTIFIED BY {MASK}", "x"), [settings.password])
+
+
+@pytest.mark.mariadb
+@pytest.mark.parametrize("secret", ["plain-secret", "it's \\ 16 bytes!", "pässwörd-secret"])
+async def test_mariadb_without_tls_gets_an_encrypted_password(secret: str, tmp_path: Path) -> None:
+    async with Lab() as lab:
+        server = (await lab.deploy("p", flavor=Flavor.MARIADB)).primary
+        settings = with_defaults(server, tmp_path)
+        with closing(session_of(server, settings)) as session:
+            change = Statement(f"CHANGE MASTER TO MASTER_HOST = 'db''1', MASTER_PASSWORD = {MASK}", secret)
+            sql = protect(session, change, [settings.password])
+            session.query(sql)
+        assert secret[-6:] not in sql
+        assert secret in (server.data / "master.info").read_text().splitlines()

@@ -8,6 +8,7 @@ import pymysql
 import pytest
 
 from lab import Account, Flavor
+from lab.accounts import statements_of
 from lab.eventually import eventually
 from lab.sites import ASYNCHRONOUS, CLUSTER, Environment, Layout, OptionFile, install_world
 from lab.sites.server import connect
@@ -71,6 +72,15 @@ async def test_accounts_admit_only_nodes_and_servers_and_follow_new_and_removed_
 
         script = (await world.command_on(world.nodes[1], "access accounts create")).out
         assert [address for address in nodes if f"''primacy''@''{address}''" not in script] == []
+
+        await second.sql(*(f"GRANT CREATE USER ON *.* TO primacy@'{address}'" for address in nodes))  # As in 0.4.0.
+
+        async def advises_the_script():
+            return "access accounts create" in " ".join((await world.command(f"status {CLUSTER}")).out.split())
+
+        await eventually(advises_the_script, within=90)
+        await second.sql(*statements_of(script))
+        await await_health(world)
 
         await second.sql("CREATE USER primacy@'10.9.9.9'")  # An operator's own address stays.
         await world.require("node transfer dc1")

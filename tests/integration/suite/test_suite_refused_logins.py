@@ -99,8 +99,9 @@ async def test_advice_ends_the_second_writer_that_a_reinstalled_former_primary_i
             await former.start("--read-only=OFF", "--super-read-only=OFF")
 
             commands = [f"server key delete {former.endpoint}", f"server rebuild {former.endpoint}"]
-            await await_status(operator, "not safe", *(f"{n}. primacy {line}" for n, line in enumerate(commands, 1)))
+            await await_status(operator, "not the pinned ones", f"primacy {commands[0]}")
             await operator.run(commands[0])
+            await await_status(operator, f"primacy {commands[1]}")
             async with supervised(former):
                 await operator.run(f"{commands[1]} --yes", within_s=180)
             assert (await is_read_only(former), await is_read_only(successor)) == (True, False)

@@ -99,7 +99,7 @@ async def test_stored_pins_are_converted_and_new_certificates_cost_no_failover(f
 
                 await restart_replica(suite, fleet, r1, 365, p)
                 await operator.run("switchover shop --to {r1}", within_s=90)
-                assert await uses_tls(p) is (flavor is Flavor.MYSQL), "only if each possible source has TLS"
+                assert await uses_tls(p)
 
                 await restart_replica(suite, fleet, p, -1, r1)
                 await await_status(operator, "expired", never=("key delete",))

@@ -45,15 +45,15 @@ async def test_only_accepted_servers_get_logins_and_their_keys_stay_pinned(tmp_p
                 await rebuilt.start()
                 await rebuilt.execute("START REPLICA")
                 node.start()
-                await suite.settled(fleet)
 
                 async def status_advises(command: str) -> bool:
                     return f"`primacy {command}`" in str(await node.health())
 
                 accept_key = f"server key delete {rebuilt.endpoint}"
-                await eventually(lambda: status_advises(f"discover 127.0.0.1:{hostile.ports[0]}"), within=30)
-                await eventually(lambda: status_advises(accept_key), within=30, message=suite.logs)
+                await eventually(lambda: status_advises(accept_key), within=30, retry_on=grpc.aio.AioRpcError)
                 await primacy(*accept_key.split(), "--nodes", str(node.node))
+                await suite.settled(fleet)
+                await eventually(lambda: status_advises(f"discover 127.0.0.1:{hostile.ports[0]}"), within=30)
                 await eventually(lambda: is_pinned(rebuilt), within=30, message=suite.logs)
                 endpoint = fleet.primary.endpoint
                 other = state_pb2.PinServerKeyRequest(

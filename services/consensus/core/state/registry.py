@@ -154,7 +154,8 @@ def _alias_taken(name: Item, names: Mapping[str, Item]) -> DomainError | None:
 
 
 def _other_key_pinned(pin: Item, pins: Mapping[str, Item]) -> DomainError | None:
-    if not extends(pin.value.fingerprint, pins.get(pin.key, pin).value.fingerprint):
+    pinned = pins.get(pin.key, pin).value.fingerprint
+    if not extends(pin.value.fingerprint, pinned) and pin.value.replaced_fingerprint != pinned:
         return Contradiction("fingerprint", f"is not the one that is pinned for {pin.key}")
     return None
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import enum
+import uuid
+from functools import partial
 from typing import Annotated, TypedDict
 
 import typer
@@ -36,7 +38,7 @@ tag = typer.Typer(help="Tag servers. Tags do not affect recoveries.", no_args_is
 pool = typer.Typer(help="Keep named sets of servers.", no_args_is_help=True)
 name = typer.Typer(help="Give a cluster an alias and a domain.", no_args_is_help=True)
 server_key = typer.Typer(
-    help="List or delete the pinned keys of servers. A server with another key does not get the password of recovery.",
+    help="List or delete the pinned keys of servers. A server with another key gets no password.",
     no_args_is_help=True,
 )
 setting = typer.Typer(
@@ -227,9 +229,19 @@ def list_settings(fresh: FreshOption = False) -> None:
     """List settings."""
 
 
-@item_command(server_key, "delete", pb.DeleteServerKeyRequest)
-def delete_server_key(instance: InstanceArgument) -> None:
-    """Accept the new key of a rebuilt server: delete its pin, so that the next login pins the current key."""
+@command(server_key, "delete")
+async def delete_server_key(
+    by: Author,
+    session: CommandSession[pb.ServerKey],
+    instances: Annotated[list[str], typer.Argument(metavar="HOST:PORT...")],
+) -> None:
+    """Accept the new keys of servers: delete their pins, so that the next login pins the current keys."""
+    request_id = uuid.UUID(by.fields["request_id"])
+    for number, instance in enumerate(dict.fromkeys(map(parse_endpoint, instances))):
+        fields = {**by.fields, "request_id": str(uuid.uuid5(request_id, instance) if number else request_id)}
+        request = pb.DeleteServerKeyRequest(instance=instance, **fields)
+        item = await write(session.suite, lambda stub: stub.DeleteServerKey, request, removes=True)
+        session.show(partial(wrapped, [written_line(item, removed=True)]), item)
 
 
 @item_command(server_key, "list", pb.ListServerKeysRequest)

@@ -52,6 +52,17 @@ def with_state_before_writes(old: Instance, new: Instance, events: Rows | None) 
     return altered(new, state_before_writes=None) if is_outdated else new
 
 
+def with_last_state_before_writes(old: Instance, new: Instance) -> Instance:
+    """Return the reading `new` with the GTID state of `old`, where `select_first_events` would list the log.
+
+    This is for a connection without TLS: the events may contain the hashes of passwords. Any earlier state of the log
+    is safe for `would_skip`, but may cause a rebuild that the exact one would avoid.
+    """
+    if old.mariadb_gtid_state is None or has_restarted(old, new) or not select_first_events(old, new):
+        return new
+    return altered(new, state_before_writes=old.mariadb_gtid_state.binlog_state)
+
+
 def _compute_state_before_writes(server_id: int, events: Rows) -> str:
     """Return the newest GTID of each domain and server that is logged before the server's first own transaction.
 

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 from itertools import product
 from typing import Final
 
 from services.recovery.core.model.operations import (
+    ChangeSource,
+    Clone,
     EnableEvent,
     Kill,
     KillIdle,
@@ -29,8 +32,10 @@ from services.recovery.execute.waiting import RetryPolicy
 from services.shared.mysql.connect import Answer, ConnectionSettings, MysqlConnection, rows_of
 from services.shared.mysql.dialect import MASK, Dialect, Statement
 from services.shared.mysql.errors import ConnectionLost, InvalidResponse, MysqlError, ServerTimeout, StatementFailed
+from services.shared.mysql.pins import NO_KEY
 from services.shared.mysql.read_only import SELECT_LOCK_OUT, read_only_of
 from services.shared.mysql.results import Row
+from services.shared.mysql.shared_secret import protect, require_genuine
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.value import altered
@@ -46,6 +51,7 @@ _OTHERS: Final = (
     " WHERE ATTR_NAME = 'program_name' AND ATTR_VALUE LIKE 'primacy:%' AND PROCESSLIST_ID <> CONNECTION_ID()"
 )
 _ME: Final = "SELECT SUBSTRING_INDEX(USER(), '@', 1) AS me"
+_SOURCE_TIMEOUT: Final = timedelta(seconds=5)
 _UNKNOWN_VARIABLE: Final = 1193
 
 
@@ -169,6 +175,8 @@ class SqlSession(Session):
         then_read: Sequence[Ahead] = (),
     ) -> None:
         statements = [Statement(sql, password if MASK in sql else None) for sql in operation.sql(self.dialect)]
+        if password is not None and isinstance(operation, ChangeSource | Clone):
+            statements = [self._check_source(operation, statement) for statement in statements]
         if isinstance(operation, SetSemiSync | PersistOptions):
             self._set_variables(statements, guard, bound, within, then_read)
             return
@@ -179,6 +187,39 @@ class SqlSession(Session):
         for number, statement in enumerate(statements, start=1):
             rows_of(self._change([statement], guard, bound, within, then_read if number == len(statements) else ()))
             self.running = ""
+
+    def _check_source(self, operation: ChangeSource | Clone, statement: Statement) -> Statement:
+        """Return the statement with which a server logs in to another one; raise `KeyRefused` for a false source.
+
+        A channel or a clone cannot check a pin itself, so this node logs in first. MySQL's clone would fall back to a
+        connection without TLS.
+        """
+        endpoint = operation.donor if isinstance(operation, Clone) else operation.config.source
+        source, own = self.servers().at(endpoint), self._settings
+        if source is None or own.pins is None or own.pins.pin_of(source.key) in ("", NO_KEY):
+            return statement
+        settings = replace(
+            own, program_name=program_name(0), connect_timeout=_SOURCE_TIMEOUT, read_timeout=_SOURCE_TIMEOUT
+        )
+        with closing(MysqlConnection.connect(source.key, settings)) as connection:
+            require_genuine(connection, self._passwords_of(connection))
+            requires_tls = isinstance(operation, Clone) and connection.is_encrypted
+            connection.quit()
+        return replace(statement, text=f"{statement.text} REQUIRE SSL") if requires_tls else statement
+
+    def require_genuine(self) -> None:
+        """Raise `KeyRefused` if this server would get no statement with a password."""
+        require_genuine(self._connection, self._passwords_of(self._connection))
+
+    def _sql_of(self, statement: Statement) -> str:
+        if not statement.has_secret:
+            return statement.sql()
+        self._connection.set_read_timeout(READ_TIMEOUT)
+        return protect(self._connection, statement, self._passwords_of(self._connection))
+
+    def _passwords_of(self, connection: MysqlConnection) -> tuple[str, str]:
+        """Return the passwords that the account of a session may have: it may be older than a rotation."""
+        return connection.password, self._settings.current_password()
 
     def _set_variables(
         self,
@@ -215,7 +256,7 @@ class SqlSession(Session):
         unlocked: bool = False,
     ) -> list[Answer]:
         """Send changing statements under the lease, and return their answers; `unlocked`: also those of the lock."""
-        sql, ahead = [statement.sql() for statement in statements], self._statements_of(then_read)
+        sql, ahead = [self._sql_of(statement) for statement in statements], self._statements_of(then_read)
         self._begin("; ".join(map(str, statements)), guard, bound)
         if unlocked:
             sql, self._taken = [_GIVE_BACK, *sql, _TAKE], False

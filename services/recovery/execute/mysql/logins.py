@@ -35,6 +35,7 @@ from services.recovery.health.accounts import (
     find_account_problems,
     find_rejoin_problems,
     has_other_password,
+    report_excess_privileges,
 )
 from services.recovery.health.passwords import PASSWORD_EXPIRED, find_expiring_passwords, report_long_password
 from services.recovery.health.readiness import (
@@ -49,12 +50,14 @@ from services.recovery.health.readiness import (
     report_unusable_upstream_password,
     report_wrong_password,
 )
+from services.shared.mysql.account_hosts import as_account_hosts
 from services.shared.mysql.errors import DowngradeRefused, KeyRefused, MysqlError
 from services.shared.mysql.privileges import (
     Task,
     grant_statement,
     grant_statements,
     grants_of,
+    list_global_privileges,
     may_install_plugins,
     missing_privileges,
     show_own_grants,
@@ -90,6 +93,7 @@ class _Login(NamedTuple):
         disabled_events: See `Session.disabled_events`; empty unless it is a primary that may have stopped events.
         has_scheduler: Whether `event_scheduler` is `ON`.
         start: How a MariaDB server has started, if it still shows that.
+        may_create_users: Whether recovery's account has `CREATE USER`, for a single address.
     """
 
     users: list[ReplicationUser]
@@ -98,6 +102,7 @@ class _Login(NamedTuple):
     disabled_events: set[tuple[str, str, str]]
     has_scheduler: bool
     start: Start | None
+    may_create_users: bool
 
 
 @dataclass(slots=True)
@@ -131,8 +136,9 @@ class _ClusterLogins:
 class LoginChecks:
     """Logs in to the servers of all published clusters, on threads that no recovery uses."""
 
-    def __init__(self, node: RecoveryNode, settings: ExecutorSettings) -> None:
+    def __init__(self, node: RecoveryNode, settings: ExecutorSettings, *, has_managed_accounts: bool = False) -> None:
         self._node = node
+        self._has_managed_accounts = has_managed_accounts
         self._settings = settings
         self._clusters: dict[str, _ClusterLogins] = {}
         self._running: set[str] = set()
@@ -270,7 +276,14 @@ class LoginChecks:
             or self._events_problem(cluster_id, logins)
             or next(find_rejoin_problems(logins.servers, logins.users, user), None)
             or expiry  # A warning for two weeks must hide no fault.
+            or self._privilege_problem(logins)
         )
+
+    def _privilege_problem(self, logins: _ClusterLogins) -> Condition | None:
+        primary = next((server.key for server in logins.servers if server.leads), None)
+        if primary in logins.latest and self._has_managed_accounts and logins.latest[primary].may_create_users:
+            return report_excess_privileges(primary)
+        return None
 
     def _events_problem(self, cluster_id: str, logins: _ClusterLogins) -> Condition | None:
         primary = next((server for server in logins.servers if server.leads), None)
@@ -329,6 +342,7 @@ class LoginChecks:
         try:
             with session:
                 (login,), *shown = session.query(_ACCOUNT, *show_own_grants(session.dialect), within=_TIMEOUT)
+                session.require_genuine()
                 account, grants = str(login["account"]), grants_of(shown)
                 # The default durability leaves single servers and groups alone, which need no further privilege.
                 is_strict = policy.is_strict or (policy.awaits_default and bool(server.sources))
@@ -361,7 +375,10 @@ class LoginChecks:
                 disabled_events = session.disabled_events() if find_stopped_events(server, ()) else set()
                 (scheduler,) = session.query(_SCHEDULER, within=_TIMEOUT)[0]
                 users = [ReplicationUser.of(row) for row in rows]
-                return _Login(users, refusal, events_grant, disabled_events, scheduler["state"] == "ON", start)
+                has_one_address = bool(as_account_hosts([account.rpartition("@")[2]]))
+                may_create_users = has_one_address and "CREATE USER" in list_global_privileges(grants)
+                has_scheduler = scheduler["state"] == "ON"
+                return _Login(users, refusal, events_grant, disabled_events, has_scheduler, start, may_create_users)
         except DowngradeRefused:
             return report_downgrade(self._node.name, server.key)
         except KeyRefused:

@@ -37,8 +37,15 @@ def rank_binlog_format(instance: Instance) -> int:
 
 
 def with_tls_if_offered(template: ReplicationChannel, members: Iterable[Instance]) -> ReplicationChannel:
-    """Return the template for a new channel, with TLS if every member has it: any of them may become its source."""
-    if template.tls or {member.has_tls for member in members} - {None} != {True}:
+    """Return the template for a new channel, with TLS if it can follow every member: any may become its source.
+
+    MariaDB's channel also follows a source without TLS. So the primary of a roll gets one with TLS, although its own
+    certificate comes only with its restart.
+    """
+    known = [member for member in members if member.has_tls is not None]
+    is_offered = any(member.has_tls for member in known)
+    follows_all = all(member.has_tls or member.traits.falls_back_from_tls for member in known)
+    if template.tls or not (is_offered and follows_all):
         return template
     # The TLS options of the template were never in use, so they may not work.
     return replace(template, tls=True, settings=template.settings and replace(template.settings, tls_profile=None))

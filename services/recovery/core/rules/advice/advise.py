@@ -22,6 +22,7 @@ from services.recovery.core.rules.advice import (
     own_gtids,
     rejoin,
     replica,
+    server_keys,
     split_brain,
     upstream,
 )
@@ -46,6 +47,7 @@ ADVISERS: Final[Mapping[FindingKind, Callable[[Problem, Instance, DecisionInput]
     FindingKind.NO_EVIDENCE: outage.advise_missing_evidence,
     FindingKind.GREY_FAILURE: outage.advise_grey_failure,
     FindingKind.DURABILITY_REDUCED: durability.advise_reduced_durability,
+    FindingKind.PROBER_REFUSED: server_keys.advise_refused_probe,
     FindingKind.SERVER_DOWN: replica.advise_down_server,
     FindingKind.GROUP_MEMBER_NOT_ONLINE: replica.advise_group_member,
     FindingKind.REPLICA_BROKEN: replica.advise_stopped_channel,

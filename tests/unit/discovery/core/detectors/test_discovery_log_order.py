@@ -6,7 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from services.discovery.core.detectors.log_order import select_first_events, with_state_before_writes
+from services.discovery.core.detectors.log_order import (
+    select_first_events,
+    with_last_state_before_writes,
+    with_state_before_writes,
+)
 from services.shared.mysql.extra_transactions import would_skip
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
@@ -71,3 +75,10 @@ def test_log_is_read_once_in_each_process() -> None:
 )
 def test_log_is_not_read(primary: Instance) -> None:
     assert not select_first_events(primary, primary)
+
+
+@pytest.mark.parametrize(("last", "skips"), [("0-1-12", False), ("0-1-11", True), ("0-2-11,0-1-12", True)])
+def test_without_tls_the_last_reading_replaces_the_list_of_events(last: str, skips: bool) -> None:
+    primary = with_last_state_before_writes(server(2, last), PRIMARY)
+    assert would_skip(server(3, "0-1-12"), primary, server(1, "0-1-12"), "0-1-10") is skips
+    assert with_last_state_before_writes(replace(server(2, last), process=2), PRIMARY).state_before_writes is None

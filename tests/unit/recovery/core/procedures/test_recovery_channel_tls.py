@@ -24,6 +24,12 @@ def test_new_channel_has_tls_if_every_known_member_has(offers, gets_tls) -> None
     assert (channel.tls, channel.settings) == (gets_tls, ChannelSettings(user="repl") if gets_tls else VERIFYING)
 
 
+def test_new_channel_of_mariadb_has_tls_as_soon_as_any_member_has() -> None:
+    members = [Instance(SOURCE, flavor=Flavor.MARIADB, has_tls=has_tls) for has_tls in (False, True)]
+    assert with_tls_if_offered(ReplicationChannel(SOURCE), members).tls
+    assert not with_tls_if_offered(ReplicationChannel(SOURCE), members[:1]).tls
+
+
 def test_template_with_tls_keeps_its_verification() -> None:
     template = ReplicationChannel(SOURCE, tls=True, settings=VERIFYING)
     assert with_tls_if_offered(template, [Instance(SOURCE, has_tls=True)]) == template

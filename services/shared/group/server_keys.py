@@ -1,7 +1,7 @@
 """Pins the keys of each server at the first login, so that a later server at its address does not get the password.
 
-Recovery connects only to servers that discovery has admitted, see `docs/reference/threats.md`. A
-pin applies on this node at once, and on all nodes when it is in the registry: no login waits for consensus.
+Discovery and recovery share the pins, see `docs/reference/threats.md`. A pin applies in its own process at once, and
+everywhere when it is in the registry: no login waits for consensus.
 """
 
 from __future__ import annotations
@@ -9,17 +9,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Iterable
 from contextlib import suppress
-from itertools import starmap
 from typing import Final, NoReturn
 
+import grpc
 from primacy.consensus.v1 import registry_pb2 as pb
+from primacy.consensus.v1 import registry_pb2_grpc, state_pb2, state_pb2_grpc
 
-from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.group_version import GroupVersion
-from services.shared.mysql.pins import extends, may_get_password, with_keys
-from services.shared.topology.convert import key_from_proto
+from services.shared.mysql.pins import extends, may_get_password, with_confirmed_keys, with_keys
+from services.shared.runtime.system import new_uuid
+from services.shared.topology.convert import key_from_proto, key_to_proto
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
@@ -29,18 +30,41 @@ _AT_ONCE: Final = 8
 """Pins that are written together, so that consensus can store and announce them together."""
 _PAUSE_S: Final = 0.5
 """Between two batches: the pins of a new fleet of thousands of servers must not delay the entries of a failover."""
+_TIMEOUT_S: Final = 5.0
+
+
+class PinStore:
+    """Changes the pins in the registry. Its methods raise `grpc.aio.AioRpcError`."""
+
+    def __init__(self, consensus: grpc.aio.Channel, owner: str) -> None:
+        self._state = state_pb2_grpc.StateServiceStub(consensus)
+        self._registry = registry_pb2_grpc.RegistryServiceStub(consensus)
+        self._owner = owner
+
+    async def write(self, server: InstanceKey, pin: str, replaced_pin: str = "") -> None:
+        """Store a pin; it is refused unless it extends the present one, or that is `replaced_pin`."""
+        request = state_pb2.PinServerKeyRequest(
+            request_id=str(new_uuid()), owner=self._owner, instance=key_to_proto(server), fingerprint=pin, force=True
+        )
+        request.replaced_fingerprint = replaced_pin
+        await self._state.PinServerKey(request, timeout=_TIMEOUT_S)
+
+    async def delete(self, server: InstanceKey) -> None:
+        request = pb.DeleteServerKeyRequest(
+            request_id=str(new_uuid()), owner=self._owner, reason="rebuild", instance=key_to_proto(server)
+        )
+        await self._registry.DeleteServerKey(request, timeout=_TIMEOUT_S)
 
 
 class ServerKeys:
     """The pinned keys, as `KeyPins` for connections in any thread. `run` writes new ones to the registry."""
 
-    def __init__(self, write: Callable[[InstanceKey, str], Awaitable[None]]) -> None:
-        self._write = write
+    def __init__(self) -> None:
         self._lock = threading.Lock()
         self._replicated: dict[InstanceKey, str] = {}
         self._local: dict[InstanceKey, str] = {}
         self._complete = False
-        self._may_write = False
+        self._may_write = self._may_replace = False
 
     def apply(self, message: pb.WatchRegistryResponse, first: bool) -> None:
         """Apply a message of `WatchRegistry`; `first`: it is the first one of its stream."""
@@ -59,13 +83,23 @@ class ServerKeys:
             self._complete = message.complete or (self._complete and not first)
             # A node of an older release would not find its server's key in a pin that has a certificate.
             self._may_write = message.group_version >= GroupVersion.V0_4
+            self._may_replace = message.group_version >= GroupVersion.V0_5
 
-    async def unpin(self, delete: Callable[[InstanceKey], Awaitable[None]], server: InstanceKey) -> None:
+    async def unpin(self, store: PinStore, server: InstanceKey) -> None:
         """Delete the pin of a server in the registry, and at once on this node."""
-        with suppress(JournalRefused, JournalUnavailable):  # If a pin stays, the status advises its deletion.
-            await delete(server)
+        with suppress(grpc.aio.AioRpcError):  # If a pin stays, the status advises its deletion.
+            await store.delete(server)
         with self._lock:
             self._drop(server)
+
+    async def confirm(self, store: PinStore, server: InstanceKey, fingerprints: Iterable[str]) -> None:
+        """Replace the pinned keys of a server in the registry. After a failure, the caller tries again."""
+        with self._lock:
+            pin = self._replicated.get(server, "")
+        if self._may_replace and (new_pin := with_confirmed_keys(pin, fingerprints)) != pin:
+            with suppress(grpc.aio.AioRpcError):
+                await store.write(server, new_pin, pin)
+                log.warning("recovery.key_replaced", extra={"instance": str(server), "fingerprint": new_pin})
 
     def _drop(self, server: InstanceKey) -> None:
         self._replicated.pop(server, None)
@@ -97,22 +131,22 @@ class ServerKeys:
             f" or got a new key, run `primacy server key delete {server}`"
         )
 
-    async def run(self) -> NoReturn:
+    async def run(self, store: PinStore) -> NoReturn:
         """Write the pins of this node to the registry, until cancelled."""
         while True:
             await asyncio.sleep(_IDLE_S)
             with self._lock:
                 unwritten = list(self._local.items()) if self._may_write else []
             for begin in range(0, len(unwritten), _AT_ONCE):
-                await asyncio.gather(*starmap(self._write_pin, unwritten[begin : begin + _AT_ONCE]))
+                await asyncio.gather(*(self._write_pin(store, *pin) for pin in unwritten[begin : begin + _AT_ONCE]))
                 await asyncio.sleep(_PAUSE_S)
 
-    async def _write_pin(self, server: InstanceKey, fingerprint: str) -> None:
+    async def _write_pin(self, store: PinStore, server: InstanceKey, fingerprint: str) -> None:
         if self._local.get(server) != fingerprint:
             return
         try:
-            await self._write(server, fingerprint)
-        except (JournalRefused, JournalUnavailable) as error:  # Usually, another node was first.
-            log.debug("recovery.key_not_written", extra={"instance": str(server), "problem": str(error)})
+            await store.write(server, fingerprint)
+        except grpc.aio.AioRpcError as error:  # Usually, another process was first.
+            log.debug("recovery.key_not_written", extra={"instance": str(server), "problem": error.details()})
         else:
             log.info("recovery.key_pinned", extra={"instance": str(server), "fingerprint": fingerprint})
