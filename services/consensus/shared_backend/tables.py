@@ -9,11 +9,13 @@ from typing import Any, Final
 
 import pymysql
 from msgspec.structs import astuple
+from pymysql.constants import CR
 
 from services.consensus.backend_url import BackendUrl
 from services.consensus.core.backend_rows import MAX_READ_ROWS, BackendReply, Exchange, LeaseRow, LogRow
 from services.consensus.core.raft.model import Entry, EntryKind
 from services.consensus.ports import StoreError, StoreLost, StoreRefused
+from services.consensus.shared_backend.unfinished import UnfinishedStatements
 from services.shared.mysql.read_only import parse_switch
 from services.shared.topology.identity import mariadb_server_uuid
 from services.shared.topology.key import InstanceKey
@@ -63,17 +65,19 @@ _DELETED_ROWS: Final = 1_000
 class BackendTables:
     """One connection, used by one thread at a time. After a `StoreError`, the next call tries the next server."""
 
-    def __init__(self, url: BackendUrl, timeout_s: float) -> None:
+    def __init__(self, url: BackendUrl, timeout_s: float, unfinished: UnfinishedStatements | None = None) -> None:
         self._server_uuid = ""
         self._url = url
         self._timeout_s = timeout_s
         self._servers = url.servers
         self._connection: Any = None
+        self._unfinished = unfinished or UnfinishedStatements()
+        self._unfinished_in_bulk = UnfinishedStatements()  # A slow snapshot must not keep the lease from its renewal.
 
     def run_in_bulk[T](self, work: Callable[[BackendTables], T]) -> T:
         """Do long work on a connection of its own, so that it never delays a renewal of the lease. Thread-safe."""
         url = replace(self._url, servers=self._servers)
-        with contextlib.closing(BackendTables(url, BULK_TIMEOUT_S)) as tables:
+        with contextlib.closing(BackendTables(url, BULK_TIMEOUT_S, self._unfinished_in_bulk)) as tables:
             return work(tables)
 
     def exchange(self, exchange: Exchange) -> BackendReply:
@@ -171,8 +175,10 @@ class BackendTables:
         except (pymysql.MySQLError, OSError, StoreRefused) as error:
             if error.args and error.args[0] in ignored:
                 return ()
-            self.close()
             server, *others = self._servers
+            if self._connection is not None and error.args[:1] == (CR.CR_SERVER_LOST,):
+                self._unfinished.note(server, self._connection.thread_id())
+            self.close()
             self._servers = (*others, server)
             if isinstance(error, StoreRefused):
                 raise
@@ -180,7 +186,9 @@ class BackendTables:
 
     def _open_session(self) -> None:
         server = self._servers[0]
+        self._unfinished.require_no_pause(server)
         self._connection = self._connect(server)
+        self._unfinished.require_finished(server, self._connection)
         with self._connection.cursor() as cursor:
             cursor.execute(_VARIABLES)
             variables = dict(cursor.fetchall())
