@@ -22,10 +22,13 @@ from services.shared.topology.channel import NETWORK_ERRORS, ChannelSettings, Re
 from services.shared.topology.gtid import GtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
+from services.shared.topology.process import has_run_for
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.sources import SLOWEST_RETRY, ancestry_of
 
+_UNOBSERVED_SILENCE: Final = timedelta(hours=1)
+"""How much older the last contact of a channel may be than it seems: on MariaDB, a node counts from its first probe."""
 _TIME_TO_RECONNECT: Final = SLOWEST_RETRY + timedelta(seconds=2)
 FORMAT_ORDER: Final = {"STATEMENT": 0, "MIXED": 1, "ROW": 2}
 """The order of binary log formats. A replica with a binary log cannot replicate from a source with a later format."""
@@ -193,7 +196,10 @@ def has_missed_start(channel: ReplicationChannel, source: Instance) -> bool:
     """Return whether the network has kept a channel from its source since that has started.
 
     Each mysqld start opens a new binary log. A replica that has read from this file has reconnected since the start.
+    So has one that received something long after the start: a rotation has then opened the new file.
     """
+    if channel.heartbeat_age is not None and has_run_for(source, channel.heartbeat_age + _UNOBSERVED_SILENCE):
+        return False
     read, written = channel.read_position, source.binlog_position
     return channel.io_errno in NETWORK_ERRORS and read is not None and written is not None and read.file != written.file
 

@@ -152,8 +152,8 @@ def test_replica_gives_up_a_name_only_if_that_lets_commits_continue(
             {"uptime": timedelta(days=30)},
             False,
             id="a second network fails, and the log is rotated",
-            marks=pytest.mark.xfail(strict=True, raises=AssertionError, reason="a rotation counts as a restart"),
         ),
+        pytest.param({"heartbeat_age": timedelta(seconds=1)}, {}, True, id="this node has just started"),
     ],
 )
 def test_replica_follows_a_source_that_has_restarted_with_another_address(
