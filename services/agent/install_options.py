@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import pwd
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -17,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from services.agent.errors import Refused
-from services.agent.option_file import DEFAULT_FILES, HEADER, OptionFile, read_installed
+from services.agent.option_file import DEFAULT_FILES, HEADER, OptionFile, find_program, read_installed
 from services.agent.server_certificate import OPTION, certificate_file_of, needs_certificate, provide_certificate
 from services.agent.settings import AgentSettings, ServerSettings, read_settings, settings_file
 from services.agent.users import account_of
@@ -55,11 +54,6 @@ def _text_of(options: Mapping[str, str]) -> str:
     return "".join(f"{line}\n" for line in option_lines(options))
 
 
-def _find_program(server: ServerSettings) -> str | None:
-    """Return the server's program, but never the one that the agent has learned: the agent could forge that."""
-    return server.program or shutil.which("mariadbd") or shutil.which("/usr/libexec/mariadbd")
-
-
 def _run(
     program: str, account: pwd.struct_passwd, *arguments: str, directory: Path = Path("/")
 ) -> subprocess.CompletedProcess[str]:
@@ -81,7 +75,7 @@ def _run(
 
 def _choose_tls_options(server: ServerSettings, option_file: Path) -> dict[str, str]:
     """Return the option that gives a server primacy's certificate, and create that; none if it needs none."""
-    if (program := _find_program(server)) is None:
+    if (program := find_program(server)) is None:
         return {}
     account, data, certificate = (
         account_of(server.trusted_user),
@@ -103,7 +97,7 @@ def _check_start(server: ServerSettings, text: str) -> None:
     With `--help --verbose`, MariaDB parses all options, loads its plugins, and exits. It also opens some files, so it
     gets an empty data directory.
     """
-    if (program := _find_program(server)) is None:
+    if (program := find_program(server)) is None:
         raise Refused("mariadbd was not found; set program in agent.toml")
     account = account_of(server.trusted_user)
     with tempfile.TemporaryDirectory(prefix="primacy-options-") as name:

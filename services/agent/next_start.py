@@ -1,24 +1,35 @@
-"""Finds out whether the next start of a MariaDB server would be writable, from what that start would read.
+"""Finds out whether the next start of a MariaDB server would be writable, by asking the server's own program.
 
-That is its option files, and then its command line, for which that of the running process stands. The agent starts no
-program, so it reads the files by MariaDB's rules ("Configuring MariaDB with Option Files"). All functions block.
+`--print-defaults` lists the options in the files that the program reads. The command line of the running process stands
+for the next one. `--help --verbose` then shows the value that these options give `read_only`. All functions block.
+
+The server's user controls that command line, and an option can load a plugin. So the program gets only the options that
+name its files, and those that may mean `read_only`.
 """
 
-from __future__ import annotations
-
+import ctypes
+import os
 import re
-import stat
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+import struct
+import subprocess
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
-_GROUPS: Final = r"(mysqld|mariadb|mariadbd)(-[0-9.]+)?|server|client-server|galera"
-_READ_ONLY: Final = re.compile(r"(?:loose[-_])?(?:(skip|disable|enable)[-_])?read[-_]only\s*(?:=(.*))?", re.IGNORECASE)
-_ON: Final = ("1", "on", "true", "no_lock", "no_lock_no_admin")
-"""MariaDB takes any other value, such as `yes`, for OFF."""
-_MAX_DEPTH: Final = 10
+from services.agent.errors import Refused
+
+_FILE_OPTION: Final = re.compile(r"--(no-defaults|defaults-(file|extra-file|group-suffix)=.*)")
+_FILE_VARIABLES: Final = ("HOME", "MARIADB_HOME", "MYSQL_HOME", "MYSQL_GROUP_SUFFIX")
+_MAY_BE_READ_ONLY: Final = re.compile(r"--((loose|skip|disable|enable)[-_])*read[-_]o[nly]*(=.*)?", re.IGNORECASE)
+"""The server accepts any unique prefix of a name, such as `read-o`."""
+_OFF: Final = ("FALSE", "OFF")
+_TIMEOUT_S: Final = 15.0
+_IN_OPEN: Final = 0x20
+_EVENT: Final = struct.Struct("iIII")
+"""The start of an `inotify_event`; its last field is the size of the name that follows."""
 _UNIT_DIRECTORIES: Final = ("etc", "run", "usr/local/lib", "usr/lib", "lib")
 """They contain `systemd/system`. Of files with the same name, the first one counts."""
 _INSTALLER: Final = "services.agent.install_options"
@@ -30,7 +41,7 @@ class Launch:
 
     Attributes:
         unit: Its service of systemd; empty if it has none.
-        root: The directory that stands for `/` in the paths that MariaDB and systemd have built in.
+        root: The directory that stands for `/` in the paths of systemd.
     """
 
     arguments: Sequence[str]
@@ -48,26 +59,87 @@ class Launch:
         units = re.findall(r"/([^/\n]+\.service)$", groups, re.MULTILINE)
         return cls(arguments.split("\0")[1:], environment, units[-1] if units else "")
 
-    def value_of(self, option: str) -> str:
-        prefix = f"--{option}="
-        return next((argument.removeprefix(prefix) for argument in self.arguments if argument.startswith(prefix)), "")
 
-
-def why_writable(launch: Launch, replaced: Mapping[Path, str]) -> str:
-    """Return why a server would start writable; empty if it would start read-only. Raises `OSError`.
+def why_writable(program: str, launch: Launch, pending_file: Path | None = None) -> str:
+    """Return why a server would start writable; empty if it would start read-only. Raises `Refused` or `OSError`.
 
     Args:
-        replaced: The text that some files get before that start.
+        pending_file: A file that gets `read_only = ON` before that start. The program cannot show its place among the
+            others yet, so any other setting counts as a later one.
     """
-    options = [
-        *(option for file in _list_option_files(launch) for option in _list_options(file, launch, replaced)),
-        *((argument[2:], "its command line") for argument in launch.arguments if argument.startswith("--")),
-    ]
-    for option, origin in reversed(options):
-        if setting := _READ_ONLY.fullmatch(option):
-            prefix, value = (setting[1] or "").lower(), "on" if setting[2] is None else setting[2].strip(" \t'\"")
-            return "" if prefix in ("", "enable") and value.lower() in _ON else f"{origin} switches read_only off"
-    return "none of the option files that it reads sets read_only"
+    if pending_file is None:
+        in_files = _list_file_options(program, launch)
+    else:
+        with _watching(pending_file.parent) as was_opened:
+            in_files = _list_file_options(program, launch)
+            if was_opened():
+                in_files.insert(0, "--read-only=ON")
+    on_command_line = list(filter(_MAY_BE_READ_ONLY.fullmatch, launch.arguments))
+    if not (options := (*in_files, *on_command_line)):
+        return "none of the option files that it reads sets read_only"
+    if _is_read_only(program, options):
+        return ""
+    origin = "its command line" if on_command_line else "an option file"
+    return f"{origin} switches read_only off with `{options[-1].removeprefix('--')[:64]}`"
+
+
+def _list_file_options(program: str, launch: Launch) -> list[str]:
+    """Return the options in the files of a server that may mean `read_only`, in order."""
+    environment = {name: launch.environment[name] for name in _FILE_VARIABLES if name in launch.environment}
+    arguments = (*filter(_FILE_OPTION.fullmatch, launch.arguments), "--print-defaults")
+    _heading, _, listing = _run(program, arguments, environment).partition("\n")
+    return list(filter(_MAY_BE_READ_ONLY.fullmatch, re.split(r" (?=--)", listing.strip())))
+
+
+@lru_cache(maxsize=16)
+def _is_read_only(program: str, options: tuple[str, ...]) -> bool:
+    # Even with `--help`, the program opens files in its data directory.
+    listing = _run(program, ("--no-defaults", *options, "--datadir=/dev/null/none", "--help", "--verbose"), {})
+    if (value := re.search(r"^read-only +(\w+)$", listing, re.MULTILINE)) is None:
+        raise Refused(f"{program} --help --verbose does not list read-only")
+    return value[1] not in _OFF
+
+
+def _run(program: str, arguments: Sequence[str], environment: Mapping[str, str]) -> str:
+    try:
+        return subprocess.run(  # noqa: S603  The administrator has installed the program.
+            [program, *arguments],
+            env=environment,
+            cwd="/",
+            capture_output=True,
+            errors="replace",
+            timeout=_TIMEOUT_S,
+            check=True,
+        ).stdout
+    except subprocess.SubprocessError:
+        raise Refused(f"`{program} {' '.join(arguments)}` has failed, and so may the next start") from None
+
+
+@contextmanager
+def _watching(directory: Path) -> Iterator[Callable[[], bool]]:
+    """Yield a function that returns whether a directory has been listed within the block."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    if (descriptor := libc.inotify_init1(os.O_CLOEXEC | os.O_NONBLOCK)) < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    try:
+        libc.inotify_add_watch(descriptor, os.fsencode(directory), _IN_OPEN)  # A missing one is never opened.
+        yield lambda: _has_own_event(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _has_own_event(descriptor: int) -> bool:
+    """Return whether inotify has an event without a name. Those with a name are about the files in the directory."""
+    try:
+        events = os.read(descriptor, 65_536)
+    except BlockingIOError:
+        return False
+    while events:
+        *_, name_size = _EVENT.unpack_from(events)
+        if not name_size:
+            return True
+        events = events[_EVENT.size + name_size :]
+    return False
 
 
 def installs_options(launch: Launch, port: int, *, is_only_server: bool) -> bool:
@@ -85,45 +157,6 @@ def installs_options(launch: Launch, port: int, *, is_only_server: bool) -> bool
             is_for_server = argument.strip() == str(port) or (is_only_server and not argument.strip())
             is_run = bool(command.strip()) and (is_run or (bool(installer) and is_for_server))  # Empty resets the list.
     return is_run
-
-
-def _list_option_files(launch: Launch) -> Iterator[Path]:
-    if "--no-defaults" in launch.arguments:
-        return
-    if only_file := launch.value_of("defaults-file"):
-        yield Path(only_file)
-        return
-    yield from (launch.root / "etc/my.cnf", launch.root / "etc/mysql/my.cnf")
-    if home := launch.environment.get("MARIADB_HOME") or launch.environment.get("MYSQL_HOME"):
-        yield Path(home, "my.cnf")
-    if extra_file := launch.value_of("defaults-extra-file"):
-        yield Path(extra_file)
-    if home := launch.environment.get("HOME"):
-        yield Path(home, ".my.cnf")
-
-
-def _list_options(
-    file: Path, launch: Launch, replaced: Mapping[Path, str], depth: int = 0
-) -> Iterator[tuple[str, str]]:
-    """Yield each option for the server in a file and the files that it includes, with the path of its file."""
-    text = replaced.get(file.resolve(), "")
-    with suppress(FileNotFoundError, NotADirectoryError, PermissionError):  # The agent's unit hides root's home.
-        mode = file.stat().st_mode
-        if not text and stat.S_ISREG(mode) and not mode & stat.S_IWOTH:  # MariaDB ignores a world-writable file.
-            text = _read(file)
-    suffix = launch.value_of("defaults-group-suffix") or launch.environment.get("MYSQL_GROUP_SUFFIX", "")
-    groups, is_for_server = re.compile(rf"\[(?:{_GROUPS})(?:{re.escape(suffix)})?\s*\]", re.IGNORECASE), False
-    for line in map(str.strip, text.splitlines()):
-        if (directive := re.fullmatch(r"!include(dir)?\s+(.+)", line)) and depth < _MAX_DEPTH:
-            path = Path(directive[2])
-            planned = (planned_file.name for planned_file in replaced if planned_file.parent == path.resolve())
-            names = {*planned, *(included.name for included in path.glob("*.cnf"))} if directive[1] else {""}
-            for name in sorted(names):
-                yield from _list_options(path / name, launch, replaced, depth + 1)
-        elif line.startswith("["):
-            is_for_server = groups.match(line) is not None
-        elif is_for_server:
-            yield line.partition("#")[0].strip(), str(file)
 
 
 def _read(file: Path) -> str:

@@ -13,6 +13,7 @@ one with which the running server has started.
 from __future__ import annotations
 
 import os
+import shutil
 import stat
 from collections.abc import Mapping
 from pathlib import Path
@@ -79,6 +80,11 @@ class OptionFile:
         """Store all options for the next start, or raise `Refused` or `OSError` and change nothing."""
         _require_permitted(options)
         replace_file(self.request_file, msgspec.json.encode(Request(dict(options), process)))
+
+
+def find_program(server: ServerSettings) -> str | None:
+    """Return the server's program, but never the one that the agent has learned: the agent could forge that."""
+    return server.program or shutil.which("mariadbd") or shutil.which("/usr/libexec/mariadbd")
 
 
 def _require_permitted(options: Mapping[str, str]) -> None:

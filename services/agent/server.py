@@ -28,14 +28,13 @@ from services.agent.errors import Refused
 from services.agent.firewall import Firewall
 from services.agent.memory import Memory
 from services.agent.next_start import Launch, installs_options, why_writable
-from services.agent.option_file import OptionFile
+from services.agent.option_file import OptionFile, find_program
 from services.agent.process import Identity, Process, owner_of
 from services.agent.replication_source import ReplicationSource
 from services.agent.self_fence import Group, SelfFence
 from services.agent.server_keys import read_key_fingerprints
 from services.agent.settings import AgentSettings, ServerSettings
 from services.agent.virtual_ip import VirtualIp
-from services.shared.mysql.option_file import option_lines
 from services.shared.runtime.clock import boot_id
 
 log = logging.getLogger(__name__)
@@ -266,14 +265,16 @@ class Server:
     def _why_starts_writable(self, process: Process, report: OptionFileReport | None) -> str:
         if not Path(process.identity.data_dir, "aria_log_control").exists():  # MySQL persists its settings.
             return ""
+        is_pending = report is not None and "read_only" in report.options and "read_only" not in report.installed
+        if (program := find_program(self._settings)) is None:  # Nothing is known, but no file can be installed either.
+            return "mariadbd was not found; set program in agent.toml" if is_pending else ""
         launch = Launch.of(process.pid)
-        if report is None:
-            return why_writable(launch, {})
-        replaced = {self._option_file.path.resolve(): "\n".join(option_lines(report.options))}
-        problem = why_writable(launch, replaced)
+        if not (problem := why_writable(program, launch)) or not is_pending:
+            return problem
+        problem = why_writable(program, launch, self._option_file.path)
         if installs_options(launch, self.port, is_only_server=len(self._agent.servers) == 1):
             return problem
-        return why_writable(launch, {}) and (problem or _NO_INSTALLER)
+        return problem or _NO_INSTALLER
 
     def _check_rescues(self) -> NoReturn:
         """Find what would prevent a rescue from or to this server, long before one is needed."""

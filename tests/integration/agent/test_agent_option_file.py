@@ -145,7 +145,7 @@ async def test_status_follows_what_the_next_start_would_read(lab: Lab, tmp_path:
         await expect(suite, health_pb2.VERDICT_HEALTHY)
 
         later_file.write_text("[mariadbd]\nread-only = 0\n")
-        await warns(later_file.name)
+        await warns("an option file switches read_only off with `read-only=0`")
         later_file.unlink()
         await expect(suite, health_pb2.VERDICT_HEALTHY)
 

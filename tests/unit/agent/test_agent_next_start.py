@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
+import shlex
 from pathlib import Path
 
 import pytest
 
 from lab import Flavor
 from lab.distribution import find_distribution
+from services.agent.errors import Refused
 from services.agent.next_start import Launch, installs_options, why_writable
 
 ON, OFF = "[mysqld]\nread_only = ON\n", "[mysqld]\nread_only = OFF\n"
@@ -28,6 +29,9 @@ CASES = {
     "other variables": ({"a.cnf": f"{ON}innodb_read_only = 0\ntransaction_read_only = 0\n"}, (), True),
     "other programs": ({"a.cnf": f"{ON}[mysqld_safe]\nread_only = 0\n[mysqld.b]\nread_only = 0\n"}, (), True),
     "its suffix": ({"a.cnf": f"{ON}[mysqld.b]\nread_only = 0\n"}, ("--defaults-group-suffix=.b",), False),
+    "the group of another version": ({"a.cnf": "[mariadb-10.5]\nread_only = ON\n"}, (), False),
+    "an abbreviation": ({"zz-primacy.cnf": ON, "zzz.cnf": "[mysqld]\nread-o = 0\n"}, (), False),
+    "an abbreviation on its command line": ({"zz-primacy.cnf": ON}, ("--skip-read-on",), False),
     "its command line": ({"zz-primacy.cnf": ON}, ("--read-only=OFF",), False),
 }
 
@@ -40,39 +44,43 @@ def launch_with(directory: Path, files: dict[str, str], arguments: tuple[str, ..
     return Launch((f"--defaults-file={directory}/my.cnf", *arguments))
 
 
+@pytest.fixture(scope="module")
+def program(tmp_path_factory):
+    file = tmp_path_factory.mktemp("bin") / "mariadbd"
+    file.write_text(f'#!/bin/sh\nexec {shlex.join(find_distribution(Flavor.MARIADB).program)} "$@"\n')
+    file.chmod(0o755)
+    return str(file)
+
+
 @pytest.mark.parametrize("name", CASES)
-def test_last_setting_that_the_server_reads_counts(name, tmp_path):
+def test_last_setting_that_the_server_reads_counts(name, program, tmp_path):
     files, arguments, is_read_only = CASES[name]
-    assert (not why_writable(launch_with(tmp_path, files, arguments), {})) is is_read_only
+    assert (not why_writable(program, launch_with(tmp_path, files, arguments))) is is_read_only
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", CASES)
-def test_mariadb_reads_the_same(name, tmp_path):
-    files, arguments, is_read_only = CASES[name]
-    arguments = (*launch_with(tmp_path, files, arguments).arguments, f"--datadir={tmp_path}", "--help", "--verbose")
-    listing = subprocess.run([*find_distribution(Flavor.MARIADB).program, *arguments], capture_output=True, text=True)
-    (value,) = re.findall(r"^read-only +(\w+)$", listing.stdout, re.MULTILINE)
-    assert (value in ("TRUE", "ON")) is is_read_only
-
-
-def test_file_that_is_still_to_be_installed_takes_its_place_among_the_others(tmp_path):
-    launch, planned = launch_with(tmp_path, {"50-server.cnf": OFF}), {tmp_path / "conf.d/zz-primacy.cnf": ON}
-    assert not why_writable(launch, planned)
-    assert why_writable(launch, {tmp_path / "zz-primacy.cnf": ON}), "nothing includes it"
+def test_file_that_is_still_to_be_installed_counts_if_the_server_reads_its_directory(program, tmp_path):
+    launch, pending = launch_with(tmp_path, {}), tmp_path / "conf.d/zz-primacy.cnf"
+    (tmp_path / "other.d").mkdir()
+    assert not why_writable(program, launch, pending)
+    assert why_writable(program, launch, tmp_path / "other.d/zz-primacy.cnf"), "nothing includes it"
+    assert why_writable(program, launch, tmp_path / "zz-primacy.cnf"), "a file beside it is read, but not the directory"
     (tmp_path / "conf.d/zzz.cnf").write_text(OFF)
-    assert "zzz.cnf switches read_only off" in why_writable(launch, planned)
+    assert why_writable(program, launch, pending) == "an option file switches read_only off with `read_only=OFF`"
 
 
-def test_usual_files_are_read_unless_the_command_line_excludes_them(tmp_path):
-    (tmp_path / "etc/mysql").mkdir(parents=True)
-    (tmp_path / "etc/mysql/my.cnf").write_text(f"!include {tmp_path}/etc/mysql/my.cnf\n{ON}")
-    assert not why_writable(Launch((), root=tmp_path), {})
-    assert why_writable(Launch(("--no-defaults",), root=tmp_path), {})
-    (tmp_path / ".my.cnf").write_text(OFF)
-    assert why_writable(Launch((), {"HOME": str(tmp_path)}, root=tmp_path), {})
-    (tmp_path / ".my.cnf").chmod(0o666)
-    assert not why_writable(Launch((), {"HOME": str(tmp_path)}, root=tmp_path), {})
+def test_environment_of_the_process_selects_its_groups(program, tmp_path):
+    launch = launch_with(tmp_path, {"a.cnf": f"{ON}[mysqld.b]\nread_only = 0\n"})
+    assert why_writable(program, Launch(launch.arguments, {"MYSQL_GROUP_SUFFIX": ".b"}))
+
+
+def test_other_options_of_the_server_never_reach_the_program(program, tmp_path):
+    launch = launch_with(tmp_path, {"a.cnf": f"{ON}no_such_option\n"}, ("--plugin-load=missing.so", "--nor-this"))
+    assert not why_writable(program, launch)
+
+
+def test_missing_option_file_is_a_problem(program, tmp_path):
+    with pytest.raises(Refused, match="so may the next start"):
+        why_writable(program, Launch((f"--defaults-file={tmp_path}/missing.cnf",)))
 
 
 PACKAGED = {"usr/lib/mariadb.service.d/50-primacy.conf": Path("deploy/systemd/mariadb.conf").read_text()}
