@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from typing import Final, NoReturn
 
 from services.recovery.controller.loop import OnStall
@@ -24,7 +25,7 @@ from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import AccessDenied, MysqlError
 from services.shared.runtime.clock import monotonic_s, sleep, until_tick_s, utc_now
 from services.shared.runtime.logs import TaskThreads
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
@@ -37,6 +38,8 @@ _CLOSE_PAUSE_S: Final = 0.05
 _MAX_CLOSE: Final = 5
 _CLOSE_S: Final = 2.0
 """For how long a primary is sampled closely after a sign of trouble."""
+_REFRESH_AFTER: Final = timedelta(milliseconds=100)
+_REFRESH_PAUSE_S: Final = 2.0
 _FOLLOWER_PAUSE_S: Final = 5.0
 _KEEPALIVE_S: Final = 600.0
 _LOGIN_PAUSE_S: Final = 1.0
@@ -60,6 +63,8 @@ class _Watch:
     close_until_s: float = 0.0
     login_s: float = 0.0
     keepalive_s: float = 0.0
+    refresh_s: float = 0.0
+    refreshing: asyncio.Future[list[Instance | None]] | None = None
     is_following_up: bool = False
     is_on_probation: bool = False
 
@@ -134,6 +139,8 @@ class CommitWatch:
     def _end_watch(self, cluster_id: str) -> None:
         watch, task = self._watches.pop(cluster_id)
         task.cancel()
+        if watch.refreshing is not None:
+            watch.refreshing.cancel()
         watch.session.close()
         self._close.discard(watch.key)
         self._reserves.pop(watch.key, None)
@@ -212,9 +219,18 @@ class CommitWatch:
         self._state.commit_stalls[watch.key] = stalls.with_degradation(degrade_time) if degrade_time else stalls
         watch.is_on_probation = False
         if stalls.current is not None:
+            if stalls.current.length >= _REFRESH_AFTER:
+                self._refresh_replicas(watch)
             self._on_stall(watch.cluster_id, await self._read_for_discovery(watch))
         elif degrade_time and not sample.is_enabled:
             await self._check_probation(watch)
+
+    def _refresh_replicas(self, watch: _Watch) -> None:
+        """Have the replicas probed now. One that was stopped, or is shutting down, has closed no connection yet."""
+        if monotonic_s() >= watch.refresh_s:
+            watch.refresh_s = monotonic_s() + _REFRESH_PAUSE_S
+            replicas = responding(self._state.snapshot.direct_replicas(watch.key))
+            watch.refreshing = asyncio.gather(*(self._node.refresh(replica.key) for replica in replicas))
 
     async def _read_for_discovery(self, watch: _Watch) -> Instance | None:
         """Return a reading of the primary if discovery has no current one."""
