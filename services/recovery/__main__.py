@@ -233,7 +233,9 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
         )
         api.add_servicers(server.grpc)
         connection = reach(node_state, recovery.keys).connection
-        exports = ExportServicer(node_state, recovery.app.node.agents, connection, settings.export_dir)
+        exports = ExportServicer(
+            node_state, recovery.app.node.agents, connection, settings.export_dir, recovery.export_copies
+        )
         export_pb2_grpc.add_ExportServiceServicer_to_server(exports, server.grpc)
         port = server.listen_or_fail(settings.listen)
         await telemetry.listen()

@@ -65,6 +65,7 @@ from services.recovery.api.report_server import (
 )
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.discovery import DiscoveryClient
+from services.recovery.clients.export_copies import ExportCopies
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.gateway import Gateway, Haproxies
 from services.recovery.clients.lease_holder import LeaseHolder, Presence
@@ -215,6 +216,7 @@ class RecoveryService:
     health: HealthMonitor
     holder: LeaseHolder
     keys: ServerKeys
+    export_copies: ExportCopies
     run: Callable[[], Coroutine[Any, Any, None]]
     stop: Callable[[], Awaitable[None]]
 
@@ -232,7 +234,9 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         parts = _Parts(settings, ports, _Channels(discovery, analysis, consensus), stack)
         forwarding = ForwardInterceptor(carrying(ports.open_channel), FORWARD_WITHIN_S)
         api = Api(ERROR_DOMAIN, ERRORS, _SERVICES, parts.add_servicers, [forwarding, ClockInterceptor()])
-        yield RecoveryService(api, parts.app, parts.health, parts.holder, parts.keys, parts.run, parts.stop)
+        yield RecoveryService(
+            api, parts.app, parts.health, parts.holder, parts.keys, parts.export_copies, parts.run, parts.stop
+        )
 
 
 class _Channels(NamedTuple):
@@ -253,6 +257,7 @@ class _Parts:
         self.consensus, self.monitoring = ConsensusClient(channels.consensus), DiscoveryClient(channels.discovery)
         self.keys, self.pin_store = ServerKeys(), PinStore(channels.consensus, settings.node or "recovery")
         self.changed = asyncio.Event()
+        self.export_copies = ExportCopies(settings.node, settings.export_dir, lambda: self.group.peer_channels())
         self._make_reporter(channels)
         self._make_routers(stack)
         self._make_control_loop(stack)
@@ -289,7 +294,13 @@ class _Parts:
         stack.callback(caller.close)
         update_store = calls.of_stores(self.stores.execute)
         return SideEffectHandlers(
-            ports.hooks(), self.stores.names, caller.execute, update_store, caller.call, self.routers
+            ports.hooks(),
+            self.stores.names,
+            caller.execute,
+            update_store,
+            caller.call,
+            self.routers,
+            self.export_copies.spread,
         )
 
     def _make_control_loop(self, stack: AsyncExitStack) -> None:

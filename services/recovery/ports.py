@@ -277,6 +277,7 @@ class SideEffectHandlers:
 
     Attributes:
         call: Calls a hook outside a recovery, within the hook's timeout.
+        spread_export: Has the other nodes store an export; returns for each why it has not, or "" if it has.
     """
 
     hooks: Hooks
@@ -285,6 +286,7 @@ class SideEffectHandlers:
     update_store: SideEffectHandler
     call: CallHook
     routers: Routers
+    spread_export: Callable[[InstanceKey, str], Awaitable[Mapping[str, str]]]
 
 
 LockOut = Callable[[], tuple[Step, LeaseGuard] | None]

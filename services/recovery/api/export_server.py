@@ -14,6 +14,7 @@ from typing import IO, Any, Final
 from primacy.recovery.v1 import export_pb2 as pb
 from primacy.recovery.v1 import export_pb2_grpc as pb_grpc
 
+from services.recovery.clients.export_copies import ExportCopies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.servers.agents import SAVED_TAIL, AgentFailed, format_tail_export_command
 from services.recovery.export.errors import ExportFailed, as_export_failure
@@ -31,7 +32,15 @@ _CHUNK: Final = 256 << 10
 class ExportServicer(pb_grpc.ExportServiceServicer):
     """Makes one export at a time, because decoding competes with recoveries for the interpreter."""
 
-    def __init__(self, node_state: NodeState, agents: Agents, connection: ConnectionSettings, directory: Path) -> None:
+    def __init__(
+        self,
+        node_state: NodeState,
+        agents: Agents,
+        connection: ConnectionSettings,
+        directory: Path,
+        copies: ExportCopies,
+    ) -> None:
+        self._copies = copies
         self._node_state = node_state
         self._agents = agents
         self._connection = connection
@@ -94,6 +103,10 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
             while data is None or len(data) == _CHUNK:
                 data = await asyncio.to_thread(file.read, _CHUNK)
                 yield pb.ExportErrantResponse(name=path.parent.name, file=path.name, data=data)
+
+    async def KeepExport(self, request: pb.KeepExportRequest, context: Any) -> pb.KeepExportResponse:
+        await self._copies.fetch(key_from_request(request.instance, "instance"), request.saved, request.node)
+        return pb.KeepExportResponse()
 
     async def _tail(self, server: InstanceKey, name: str) -> bytes:
         try:

@@ -25,7 +25,12 @@ from services.recovery.core.model.steps.command import Command, GuardResult, Ste
 from services.recovery.core.model.steps.fence import FenceCommand
 from services.recovery.core.model.steps.preflight import BacklogCommand
 from services.recovery.core.model.steps.publish import PublishResult
-from services.recovery.core.model.steps.rebuild import CopyByHookCommand, CopyCommand, build_skipped_copy_result
+from services.recovery.core.model.steps.rebuild import (
+    CopyByHookCommand,
+    CopyCommand,
+    ExportResult,
+    build_skipped_copy_result,
+)
 from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.core.procedures.safety.durability import build_state_before_step
 from services.recovery.core.rules.decision.notes import build_publication_notes
@@ -162,6 +167,18 @@ async def prepare(command: Command, guard: LeaseGuard, runner: RecoveryRunner) -
         return prepared
 
     return await runner.unless_cancelled(step, check_hook())
+
+
+async def export(command: Command, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:
+    """Export the errant transactions of a server to this node, and copy that export to the other nodes."""
+    exported = await run_on_server(command, guard, runner)
+    if not isinstance(exported, ExportResult) or runner.cancelled:
+        return exported
+
+    async def spread() -> StepResult:
+        return exported.with_copies(await runner.node.side_effects.spread_export(runner.recovery.failed, exported.name))
+
+    return await runner.unless_cancelled(command.step, spread())
 
 
 async def copy(command: CopyCommand, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:

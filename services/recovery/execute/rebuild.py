@@ -33,6 +33,7 @@ from services.recovery.core.model.steps.rebuild import (
     MAX_RESTART_S,
     CompareCommand,
     ExportCommand,
+    ExportResult,
     InventoryResult,
     PrepareCommand,
     build_skipped_copy_result,
@@ -182,14 +183,20 @@ def export(work: Work[ExportCommand]) -> StepResult:
     except ExportFailed as error:
         return work.failed(f"{error}; its data is kept")
     outcome = f"{result} (on {work.command.recovery.node})" if result.path else str(result)
-    if (errant := work.command.recovery.extra) is not None and errant.harmless and errant.never_acknowledged:
+    errant = work.command.recovery.extra
+    is_unacknowledged = errant is not None and errant.harmless and bool(errant.never_acknowledged)
+    if errant is not None and is_unacknowledged:
         outcome += f"; no client saw them committed: {errant.reason}"
     if work.command.rewound:
         outcome += (
             "; what its rewind has cut is exported by"
             f" {format_tail_export_command(result.server, work.command.rewind_id)}"
         )
-    return work.done(outcome)
+    if result.path is None:
+        return work.done(outcome)
+    return ExportResult(
+        work.number, StepState.DONE, outcome, name=result.path.name, is_unacknowledged=is_unacknowledged
+    )
 
 
 def clone(work: AnyWork) -> StepResult:

@@ -103,9 +103,22 @@ def export_to_directory(
 
 def saved_export(server: InstanceKey, directory: Path, name: str) -> Path:
     """Return the directory of an earlier export of a server, or raise `ExportUnknown`."""
-    if not re.fullmatch(re.escape(_prefix(server)) + r"[0-9T.]{22}Z", name) or not (directory / name).is_dir():
+    if not (path := export_path(server, directory, name)).is_dir():
+        raise ExportUnknown(str(server), name)
+    return path
+
+
+def export_path(server: InstanceKey, directory: Path, name: str) -> Path:
+    """Return where an export of a server belongs, or raise `ExportUnknown` if no export can have that name."""
+    if not re.fullmatch(re.escape(_prefix(server)) + r"[0-9T.]{22}Z", name):
         raise ExportUnknown(str(server), name[:300])
     return directory / name
+
+
+def require_free_space(directory: Path) -> None:
+    """Raise `Incomplete` if an export that is being written would use up the reserve of the node's disk."""
+    if shutil.disk_usage(directory).free < _RESERVE:
+        raise Incomplete(f"less than {_RESERVE >> 20} MiB are free in {directory.parent} on the node")
 
 
 def _logged_only_on(server: MysqlConnection, primary: MysqlConnection, rewound: str) -> Errant:
@@ -136,8 +149,7 @@ def _supervised(progress: Callable[[str], None], directory: Path) -> Callable[[s
         nonlocal next_s
         if time.monotonic() >= next_s:
             next_s = time.monotonic() + _PROGRESS_S
-            if shutil.disk_usage(directory).free < _RESERVE:
-                raise Incomplete(f"less than {_RESERVE >> 20} MiB are free in {directory.parent} on the node")
+            require_free_space(directory)
             progress(sentence)
 
     return report

@@ -104,8 +104,12 @@ class _NoRouters:
         pass
 
 
+async def _spread_to_no_node(server: InstanceKey, name: str) -> dict[str, str]:
+    return {}
+
+
 NO_SIDE_EFFECT_HANDLERS: Final = SideEffectHandlers(
-    NO_HOOKS, (), _run_nothing, _run_nothing, _call_no_hook, _NoRouters()
+    NO_HOOKS, (), _run_nothing, _run_nothing, _call_no_hook, _NoRouters(), _spread_to_no_node
 )
 
 

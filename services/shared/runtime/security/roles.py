@@ -86,7 +86,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _A: "PreviewProxysql",
     },
     "primacy.recovery.v1.EventService": {_V: "WatchEvents"},
-    "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
+    "primacy.recovery.v1.ExportService": {_A: "ExportErrant", _N: "KeepExport"},
     "primacy.recovery.v1.ReportService": {_V: "GetReport"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},
     "primacy.recovery.v1.TopologyService": {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Final
@@ -59,10 +60,35 @@ class ExportCommand(DataCommand):
     """Write a server's errant transactions to files. `rewound` and `rewind_id` come from its member record."""
 
     kind = StepKind.EXPORT
+    handler = "handlers.export"
     sql_handler = "rebuild.export"
 
     rewound: str = ""
     rewind_id: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExportResult(StepResult):
+    """Result of EXPORT, if it has written files.
+
+    Attributes:
+        name: The name of their directory.
+        is_unacknowledged: No client saw any of the transactions committed.
+    """
+
+    name: str
+    is_unacknowledged: bool
+
+    def with_copies(self, problems: Mapping[str, str]) -> StepResult:
+        """Return the result after each other node has stored a copy, or has a problem. A single node needs no copy."""
+        holders = sorted(node for node, problem in problems.items() if not problem)
+        if holders:
+            return replace(self, outcome=f"{self.outcome}; copied to {', '.join(holders)}")
+        if not problems or self.is_unacknowledged:
+            return self
+        causes = "; ".join(f"{node}: {problem}" for node, problem in sorted(problems.items()))
+        error = f"no other node has stored a copy of its export ({causes}), so its data is kept; repair one of them"
+        return StepResult(self.number, StepState.FAILED, error=error)
 
 
 class CopyCommand(DataCommand):

@@ -14,6 +14,7 @@ from primacy.recovery.v1.export_pb2 import ExportErrantRequest
 
 from services.recovery.api.export_server import EXPORT_SERVICE_NAME, ExportServicer
 from services.recovery.api.recovery_server import ERROR_DOMAIN, ERRORS
+from services.recovery.clients.export_copies import ExportCopies
 from services.recovery.controller import with_agents
 from services.recovery.controller.deposed_watcher import DeposedWatcher
 from services.recovery.controller.state import NodeState
@@ -228,7 +229,9 @@ async def test_a_silent_agent_repeats_the_check_of_the_rows_and_a_refusal_fails_
 async def test_a_failed_export_names_the_saved_tail(tmp_path: Path, rewind_id: str) -> None:
     old = replace(OLD, key=InstanceKey("127.0.0.1", 1))  # No server listens there.
     state = state_of(after_failover(old, rewind_id=rewind_id))
-    servicer = ExportServicer(state, FailingAgents(SILENCE), ConnectionSettings("primacy", ""), tmp_path)
+    servicer = ExportServicer(
+        state, FailingAgents(SILENCE), ConnectionSettings("primacy", ""), tmp_path, ExportCopies("node", tmp_path, dict)
+    )
     server = GrpcServer(ServiceSettings(), ERROR_DOMAIN, ERRORS, [EXPORT_SERVICE_NAME])
     export_pb2_grpc.add_ExportServiceServicer_to_server(servicer, server.grpc)
     port = server.listen("127.0.0.1:0")
