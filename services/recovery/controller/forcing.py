@@ -80,7 +80,7 @@ class Forcing:
             situation = await self._node.read_again(self._node.primary_situation(record), with_subject=True)
             if self._has_leader():
                 leader = self._state.leadership.leader
-                raise DeclarationRefused(f"the nodes have a leader, {leader}; `primacy status` shows why writes stop")
+                raise DeclarationRefused(f"the nodes have a leader, {leader}, which keeps the primary writable itself")
             if refusal := why_not_forced(situation, self._state.open_recovery(record.cluster_id)):
                 raise DeclarationRefused(f"{refusal}; start a majority of the primacy nodes instead")
             steps = plan_forced_writes(situation)

@@ -14,6 +14,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.health.group import report_not_ready
+from services.shared.advice.advice import by_hand
 from services.shared.advice.login import ENCRYPT_PASSWORD, UNLOGGED_IF_WAITING
 from services.shared.mysql.account_hosts import LOCAL_HOSTS, admits_host
 from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
@@ -258,7 +259,7 @@ def report_excess_privileges(primary: InstanceKey) -> Condition:
     return report_not_ready(
         "privileges-excessive",
         "primacy's account can change other accounts, and new hosts get no accounts until that is corrected",
-        f"as root on a node, pipe the output of `primacy access accounts create` into `mysql` on {primary}",
+        by_hand(f"as root on a node, pipe the output of `primacy access accounts create` into `mysql` on {primary}"),
         primary,
     )
 

@@ -752,7 +752,8 @@ def test_the_worst_comes_first() -> None:
 @pytest.mark.parametrize("flavor", list(Flavor))
 def test_queries_only_read(flavor: Flavor) -> None:
     asked = queries(Dialect.for_server(flavor, VERSIONS[flavor]))
-    assert {sql.split()[0] for sql in asked.values()} == {"SHOW", "SELECT"}
+    show_role = "EXECUTE IMMEDIATE IF(CURRENT_ROLE() IS NULL, 'DO 0', 'SHOW GRANTS FOR CURRENT_ROLE')"
+    assert {sql.split()[0] for sql in asked.values() if sql != show_role} == {"SHOW", "SELECT"}
 
 
 def test_queries_leave_out_what_a_version_has_not() -> None:
