@@ -47,7 +47,7 @@ from services.recovery.core.procedures.safety.durability import (
     should_acknowledge,
     was_seen_strict,
 )
-from services.shared.registry.durability import are_commits_waiting, never_falls_back
+from services.shared.registry.durability import are_commits_waiting, may_acknowledge, never_falls_back
 from services.shared.registry.items import moment
 from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
@@ -201,7 +201,13 @@ def _get_stalls(cluster: Cluster, primary: InstanceKey) -> CommitStalls:
 def _are_replicas_gone(cluster: Cluster, primary: InstanceKey, changing: Collection[InstanceKey | None]) -> bool:
     """Return whether so many semi-sync replicas have ended or were stopped that no commit can complete."""
     source = cluster.snapshot.at(primary)
-    remaining = [key for key in cluster.acknowledgers - {primary} if not _is_gone(cluster, key, changing)]
+    # The record lists a replica that had semi-sync before only after the first reconciliation.
+    unlisted = {
+        replica.key
+        for replica in cluster.snapshot.direct_replicas(primary)
+        if replica.responds and (may_acknowledge(replica) or replica.key in changing)
+    }
+    remaining = [key for key in (cluster.acknowledgers | unlisted) - {primary} if not _is_gone(cluster, key, changing)]
     return source is not None and len(remaining) < source.semi_sync.wait_count
 
 

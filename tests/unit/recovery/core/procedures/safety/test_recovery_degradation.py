@@ -122,6 +122,13 @@ def test_replica_that_a_recovery_has_stopped_is_waited_for():
     assert compute_degrade_deadline(cluster, P, changing={key("r1")}) == NOW + 2.5 * SECOND
 
 
+@pytest.mark.parametrize("state", ["running", "stopped"])
+def test_replica_that_is_not_recorded_yet_is_waited_for(state):
+    cluster = cluster_with(state, stalled(0.1))
+    cluster.remembered.ClearField("acknowledgers")
+    assert compute_degrade_deadline(cluster, P, changing={key("r1")}) == NOW + 2.5 * SECOND
+
+
 def test_commits_do_not_wait_until_the_server_is_full():
     assert first_degradation_s(samples(9, 0, 1, is_nearly_full=True)) == 0.5
     assert first_degradation_s(samples(0.3, 0.3, 50, is_nearly_full=True)) is None
