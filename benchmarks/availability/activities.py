@@ -5,12 +5,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import enum
+import signal
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
+from primacy.recovery.v1.recovery_pb2 import RECOVERY_KIND_DEGRADE
+
 from benchmarks.availability.cluster import ActivityFailed, Cluster, await_requirement, require_protection
+from benchmarks.availability.workers import near_connection_limit
 from lab.sites import CLUSTER, SQL_ERRORS, Server
+from lab.sites.node import Api
 from lab.small_disk import other_data
 
 _REPORT: Final = ("START TRANSACTION WITH CONSISTENT SNAPSHOT", "SELECT COUNT(*) FROM app.orders")
@@ -20,6 +26,9 @@ _UPDATE_MB: Final = 4
 """What an update of all orders writes to the binary log."""
 _FREE_MB: Final = 128
 """A quarter of a disk, and enough for a copy of a server."""
+_STUTTER_S: Final = (3.2, 0.3)
+"""For how long a host that swaps stands still, and then runs."""
+_STUTTER_COUNT: Final = 5
 
 
 class ReplicaState(enum.Enum):
@@ -39,12 +48,16 @@ class Activity:
     Attributes:
         is_unannounced_stop: The replica stops acknowledging for a while, and primacy was not informed.
         moves_primary: It includes a switchover, which closes each connection once.
+        forbids_failover: An operator has ordered that the primary is not replaced.
+        loses_quorum: Writes stop until an operator overrules the missing quorum. No further fault happens.
     """
 
     run: Callable[[Cluster], AsyncIterator[None]]
     replica: ReplicaState = ReplicaState.USABLE
     is_unannounced_stop: bool = False
     moves_primary: bool = False
+    forbids_failover: bool = False
+    loses_quorum: bool = False
 
 
 async def dump_replica(cluster: Cluster) -> AsyncIterator[None]:
@@ -160,6 +173,79 @@ async def downtime(cluster: Cluster) -> AsyncIterator[None]:
     await cluster.sites.command(f"server downtime end {cluster.replica}")  # A promotion may have ended it.
 
 
+async def connection_limit(cluster: Cluster) -> AsyncIterator[None]:
+    """The replica's host loses power, and waiting commits would take every connection of the primary."""
+    async with near_connection_limit(cluster.primary):
+        with cluster.powered_off(cluster.replica):
+            await cluster.replica.kill()
+            await asyncio.sleep(_ABSENCE_S)
+            yield
+        await cluster.boot(cluster.replica)
+
+
+async def slow_replica(cluster: Cluster) -> AsyncIterator[None]:
+    """The replica runs for a moment every few seconds. The only replica must cause one degradation, not many."""
+
+    async def stutter() -> None:
+        while True:
+            for number, length_s in zip((signal.SIGSTOP, signal.SIGCONT), _STUTTER_S, strict=True):
+                cluster.replica.signal(number)
+                await asyncio.sleep(length_s)
+
+    start_time, task = time.time(), asyncio.create_task(stutter())
+    try:
+        await asyncio.sleep(_STUTTER_COUNT * sum(_STUTTER_S))
+        recoveries = await cluster.sites.call(Api.recoveries)
+        recent = [recovery for recovery in recoveries if recovery.start_time.ToNanoseconds() / 1e9 > start_time]
+        count = sum(recovery.kind == RECOVERY_KIND_DEGRADE for recovery in recent)
+        if cluster.setup.is_pair and cluster.setup.is_strict and count != 1:
+            raise ActivityFailed(f"the slow replica has caused {count} degradations")
+        yield
+    finally:
+        task.cancel()
+        cluster.replica.signal(signal.SIGCONT)
+
+
+async def primary_downtime(cluster: Cluster) -> AsyncIterator[None]:
+    server = cluster.primary
+    async with _maintenance(cluster, f"server downtime begin {server} --for 2h", f"server downtime end {server}"):
+        yield
+
+
+async def cluster_downtime(cluster: Cluster) -> AsyncIterator[None]:
+    async with _maintenance(cluster, f"cluster downtime begin {CLUSTER} --for 2h", f"cluster downtime end {CLUSTER}"):
+        yield
+
+
+async def pause(cluster: Cluster) -> AsyncIterator[None]:
+    async with _maintenance(cluster, f"pause {CLUSTER}", f"resume {CLUSTER}"):
+        yield
+
+
+async def recoveries_off(cluster: Cluster) -> AsyncIterator[None]:
+    async with _maintenance(cluster, "setting set recoveries off", "setting set recoveries on --reason benchmark"):
+        yield
+
+
+async def lost_quorum(cluster: Cluster) -> AsyncIterator[None]:
+    """Two nodes are down, and the replica's host loses power. The DBA runs the command that the status prints."""
+
+    async def require_advice() -> None:
+        status = await cluster.sites.command(f"status {CLUSTER}")
+        assert "primacy cluster force-writes" in status.out, status.out or status.err
+
+    with cluster.without_quorum(), cluster.powered_off(cluster.replica):
+        await cluster.replica.kill()
+        await await_requirement(require_advice)
+        (survivor,) = cluster.running_nodes
+        result = await cluster.sites.command_on(survivor, f"cluster force-writes {CLUSTER} --reason benchmark")
+        if result.code:
+            raise ActivityFailed(f"primacy cluster force-writes: {result.err or result.out}")
+        await cluster.await_write()
+        yield
+    await cluster.boot(cluster.replica)
+
+
 async def verify(cluster: Cluster) -> AsyncIterator[None]:
     async with _repeating(lambda: cluster.sites.command(f"verify {CLUSTER}", within_s=120)):
         yield
@@ -215,6 +301,18 @@ async def after_commands(cluster: Cluster) -> AsyncIterator[None]:
     yield
 
 
+@contextlib.asynccontextmanager
+async def _maintenance(cluster: Cluster, begin: str, end: str) -> AsyncIterator[None]:
+    """Keep a maintenance mode for a block, and reboot the replica first. Writes must resume before the mode ends."""
+    await cluster.command(f"{begin} --reason benchmark")
+    async with cluster.rebooting(cluster.replica):
+        await asyncio.sleep(_ABSENCE_S)
+    await asyncio.sleep(3)  # The replica connects, and catches up.
+    yield
+    await cluster.await_write()
+    await cluster.sites.require(end)
+
+
 async def _update_orders(cluster: Cluster) -> None:
     statement = "UPDATE app.orders SET revision = revision + 1"
     async with cluster.primary.session(statement, account=cluster.sites.credentials.app):
@@ -268,6 +366,13 @@ ACTIVITIES: Final = {
         Activity(reboot, ReplicaState.ABSENT, is_unannounced_stop=True),
         Activity(after_reboot, is_unannounced_stop=True),
         Activity(downtime, ReplicaState.WITHHELD),
+        Activity(connection_limit, ReplicaState.ABSENT, is_unannounced_stop=True),
+        Activity(slow_replica, ReplicaState.ABSENT, is_unannounced_stop=True),
+        Activity(primary_downtime, is_unannounced_stop=True, forbids_failover=True),
+        Activity(cluster_downtime, is_unannounced_stop=True, forbids_failover=True),
+        Activity(pause, is_unannounced_stop=True, forbids_failover=True),
+        Activity(recoveries_off, is_unannounced_stop=True, forbids_failover=True),
+        Activity(lost_quorum, ReplicaState.ABSENT, loses_quorum=True),
         Activity(verify),
         Activity(drain, ReplicaState.ABSENT),
         Activity(after_patch),

@@ -55,6 +55,9 @@ def cells_of(setup: Setup) -> Iterator[Cell]:
     for activity, fault, rule in itertools.product(ACTIVITIES, FAULTS, ("no-rule", "prefer", "must-not")):
         if (activities := FAULTS[fault].activities) and not (activity in activities and setup.is_strict):
             continue
+        is_strict_pair_with_group = setup.is_pair and setup.is_strict and setup.node_count > 1
+        if ACTIVITIES[activity].loses_quorum and not (fault == "none" and is_strict_pair_with_group):
+            continue
         if not (setup.is_pair and rule == "must-not") and activity not in setup.deployment.excluded_activities:
             yield Cell(activity, fault, setup, rule)
 

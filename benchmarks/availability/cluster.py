@@ -34,7 +34,7 @@ from lab.sites.node import Api, Node, NodeUnavailable
 
 CONNECTION_COUNT: Final = 2
 """The persistent connections of the application."""
-DEGRADE_AFTER_S: Final = 5
+DEGRADE_AFTER_S: Final = 2.5
 NODE_COUNT: Final = int(os.environ.get("NODES") or 3)
 
 _TOPOLOGIES: Final = {2: "p@dc1 -> r1@dc2", 3: "p@dc1 -> r1@dc2 r2@dc3"}
@@ -258,6 +258,29 @@ class Cluster:
         for node in separate_nodes:
             node.start()
             self.sites.down.discard(node)
+
+    @contextlib.contextmanager
+    def without_quorum(self) -> Iterator[None]:
+        """Kill every node but one, which reaches the primary, until the end of the block."""
+        candidates = [node for node in self.sites.monitoring_nodes if node.host is not self.replica.host]
+        survivor = min(candidates, key=lambda node: node.site != self.primary.site)
+        others = [node for node in self.running_nodes if node is not survivor]
+        for node in others:
+            self.sites.down.add(node)
+            node.signal(signal.SIGKILL)
+        yield
+        for node in others:
+            node.start()
+            self.sites.down.discard(node)
+
+    async def await_write(self) -> None:
+        """Wait until the application has a new write acknowledged; raise `AssertionError` if it gets none."""
+        since_time = time.time()
+
+        async def require_write() -> None:
+            assert self.sites.ledger.writes[-1].send_time > since_time, "writes have not resumed"
+
+        await await_requirement(require_write)
 
     async def boot(self, server: Server) -> None:
         """Start what does not run on the host of a server."""

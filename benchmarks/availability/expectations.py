@@ -4,8 +4,8 @@
 2. When the primary dies, writes resume if a DBA who sees the same servers would promote a replica without hesitation.
    Otherwise they resume when the servers are back.
 
-In both cases no acknowledged write is lost, the cluster heals without a person, and its status is true. The one
-exception is `may_need_rebuild`.
+In both cases no acknowledged write is lost, the cluster heals without a person, and its status is true. The
+exceptions are `may_need_rebuild`, and the one command after a lost quorum.
 """
 
 from __future__ import annotations
@@ -28,6 +28,10 @@ _PROMOTION_S: Final = 8
 _SEMI_SYNC_TIMEOUT_S: Final = 10
 _RETURN_S: Final = 20
 """From the return of the last server to the first write."""
+_SHORTEST_WAIT_S: Final = 0.2
+"""For how long commits really wait when the only replica ends. A status that reports this is true."""
+_OVERRULING_S: Final = 20
+"""From the loss of the quorum until the status advises a command, and that has taken effect."""
 _STATUS_DELAY_S: Final = 15
 """For how long the status may miss that writes have stopped: commits count as blocked after 10 s."""
 _ALARM_DELAY_S: Final = 8
@@ -72,9 +76,11 @@ class Record:
 
 def must_await_servers(cell: Cell) -> bool:
     """Return whether the primary dies, and a DBA could not resume writes without overriding an order or the policy."""
-    replica = ACTIVITIES[cell.activity].replica
-    if cell.setup.deployment.has_shared_hosts and cell.activity == "reboot" and cell.fault.endswith("power-cut"):
+    replica, is_host_down = ACTIVITIES[cell.activity].replica, cell.activity in ("reboot", "connection-limit")
+    if cell.setup.deployment.has_shared_hosts and is_host_down and cell.fault.endswith("power-cut"):
         return True  # Two of the three hosts are down, and the majority of the nodes with them.
+    if FAULTS[cell.fault].kills_primary and ACTIVITIES[cell.activity].forbids_failover:
+        return True
     if not FAULTS[cell.fault].kills_primary or replica is ReplicaState.USABLE:
         return False
     has_candidate = not cell.setup.is_pair and cell.rule != "must-not"
@@ -97,6 +103,8 @@ def allowed_outage_s(cell: Cell) -> float:
         seconds += _PROMOTION_S
     if cell.setup.is_pair and activity.is_unannounced_stop:
         seconds += DEGRADE_AFTER_S + 2 if cell.setup.is_strict else _SEMI_SYNC_TIMEOUT_S
+    if activity.loses_quorum:
+        seconds += _OVERRULING_S
     return seconds
 
 
@@ -109,7 +117,8 @@ def failures(cell: Cell, record: Record) -> Iterator[str]:
         yield f"no write for {record.outage_s:.1f} s, instead of at most {limit_s:.0f} s"
     if not FAULTS[cell.fault].kills_primary:
         switchover_count = int(ACTIVITIES[cell.activity].moves_primary)
-        if len(record.errors) > switchover_count * CONNECTION_COUNT:
+        may_lose_route = ACTIVITIES[cell.activity].loses_quorum
+        if len(record.errors) > switchover_count * CONNECTION_COUNT and not may_lose_route:
             yield f"{len(record.errors)} errors although the primary worked, the last: {record.errors[-1][1]}"
         if record.primary_changes > switchover_count:
             yield "a working primary was replaced"
@@ -125,7 +134,10 @@ def false_status(cell: Cell, record: Record) -> str:
     """Return the first status that the record of the application contradicts; empty = none."""
     fault = FAULTS[cell.fault]
     # Without strict durability, primacy cannot know that a crash has lost nothing.
-    may_be_critical = fault.hits_nodes or may_need_rebuild(cell) or (fault.kills_primary and not cell.setup.is_strict)
+    hits_nodes = fault.hits_nodes or ACTIVITIES[cell.activity].loses_quorum
+    may_be_critical = hits_nodes or may_need_rebuild(cell) or (fault.kills_primary and not cell.setup.is_strict)
+    has_short_wait = cell.setup.is_pair and cell.setup.is_strict and ACTIVITIES[cell.activity].is_unannounced_stop
+    min_pause_s = _SHORTEST_WAIT_S if has_short_wait else 1
     for time, health in record.statuses:
         story = health.story
         text = f"after {time - record.start_time:.0f} s: {' '.join((story.now, *story.why))}"
@@ -134,7 +146,7 @@ def false_status(cell: Cell, record: Record) -> str:
         has_errors = any(since_time <= error_time <= time for error_time, _ in record.errors)
         # An alarm in the first second of a longer pause is true.
         next_write_time = min((write for write in record.write_times if write > time), default=record.end_time)
-        if is_alarm and not has_errors and record.longest_pause_s(since_time, next_write_time) < 1:
+        if is_alarm and not has_errors and record.longest_pause_s(since_time, next_write_time) < min_pause_s:
             return f"a false alarm {text}"
         last_write_time = max((write for write in record.write_times if write < time), default=record.start_time)
         if story.writes == Story.WRITES_WORK and time - last_write_time > _STATUS_DELAY_S:

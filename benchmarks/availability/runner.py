@@ -19,7 +19,6 @@ from benchmarks.availability.expectations import Record, failures, false_status,
 from benchmarks.availability.measure import has_moved_replica, measure, one_line, save_evidence
 from benchmarks.report import progress, report_value
 from lab.sites import World, require_privileges
-from services.recovery.core.rules.decision.healing import MAX_PER_HOUR
 
 BENCH: Final = "availability"
 _ROW: Final = "{:<88} {:>9} {:>6} {:>4} {:>6} {:>6}  {}"
@@ -61,9 +60,7 @@ def run_cells(
                 while pending:
                     fail(pending.popleft(), f"the installation has failed: {one_line(error)[-300:]}")
                 raise
-            change_count = 0
-            # Both failovers of a rolling reboot must be within the hourly limit, which counts those of earlier cells.
-            while pending and not (pending[0].fault == "rolling-reboot" and change_count + 2 > MAX_PER_HOUR):
+            while pending:
                 cell = pending.popleft()
                 try:
                     record = await measure_cell(sites, cell, seed)
@@ -72,7 +69,6 @@ def run_cells(
                     fail(cell, f"the measurement has failed: {one_line(error)[-300:]}")
                     raise
                 _report(cell, record, reasons, seed)
-                change_count += record.primary_changes
                 if reasons:
                     failed.append(cell)
                     progress(f"    logs: {await save_evidence(sites, cell, record)}")

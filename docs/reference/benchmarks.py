@@ -346,7 +346,8 @@ def _availability_cells(cells: Sequence[Line]) -> Iterable[str]:
         "- When the primary dies, writes resume within 10 s plus those timeouts, or 16 s after a power cut, if a DBA"
         " would promote a replica without hesitation.\n"
         "- No acknowledged write is lost, the status is true, and the cluster heals without a person. The exception"
-        " is a former primary with extra commits after a power cut, which is rebuilt on request."
+        " is a former primary with extra commits after a power cut, which is rebuilt on request. A lost quorum"
+        " needs one command."
     )
     if not cells:
         return
