@@ -43,18 +43,21 @@ class EngineWriter(RoutedWriter):
     def __init__(self, fleet: Fleet, engine: Engine) -> None:
         super().__init__(fleet.primary.endpoint, fleet.credentials.app, fleet.primary.tls)
         self._engine = engine
+        self.failure_count = 0
 
     def _write_until_it_fails(self) -> None:
         insert = text("INSERT INTO writes (id, writer) VALUES (:id, 'engine')")
-        with contextlib.suppress(OperationalError):
+        try:
             while not self._ending.wait(_PAUSE_S):
                 with self._engine.connect() as connection:
                     connection.execute(insert, {"id": next(self._ids)})
                     self.acknowledged.append((time.monotonic_ns(), connection.connection.port))
+        except OperationalError:
+            self.failure_count += 1
 
 
 @contextlib.asynccontextmanager
-async def writing_with_client(suite: Suite, fleet: Fleet) -> AsyncIterator[RoutedWriter]:
+async def writing_with_client(suite: Suite, fleet: Fleet) -> AsyncIterator[EngineWriter]:
     """Start the application; yield it once it writes."""
     cluster_id = (await suite.running[0].primaries())[fleet.primary.endpoint].cluster_id
     nodes = [node.node.endpoint(Service.CONSENSUS) for node in suite.nodes]

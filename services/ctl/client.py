@@ -597,8 +597,10 @@ async def leader_first(suite: Suite) -> tuple[NodeAddress, ...]:
     return union(leading or filter(None, (node_of(status.leader) for status in statuses.values())), current)
 
 
-async def get_health(suite: Suite, cluster: str, *, is_basic: bool = False) -> health_pb2.GetHealthResponse:
-    """Return the health of one cluster, or of all if it is empty, or raise `CtlError`."""
+async def get_health(
+    suite: Suite, cluster: str, *, is_basic: bool = False, labels: Sequence[str] = ()
+) -> health_pb2.GetHealthResponse:
+    """Return the health of one cluster, or if it is empty of all with the labels; or raise `CtlError`."""
 
     async def get_page(request: health_pb2.GetHealthRequest) -> health_pb2.GetHealthResponse:
         page = await suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
@@ -607,7 +609,7 @@ async def get_health(suite: Suite, cluster: str, *, is_basic: bool = False) -> h
         return page
 
     view = health_pb2.HEALTH_VIEW_BASIC if is_basic else health_pb2.HEALTH_VIEW_UNSPECIFIED
-    return await all_pages(get_page, health_pb2.GetHealthRequest(cluster=cluster, view=view))
+    return await all_pages(get_page, health_pb2.GetHealthRequest(cluster=cluster, view=view, labels=labels))
 
 
 async def get_cluster_names(suite: Suite) -> dict[str, str]:

@@ -94,6 +94,7 @@ class DiscoveryApp:
         self._name_keeping = NameRefresher(clock, self._topology, self._publisher)
         self.comparer = Comparer(settings, clock, self._topology, self._publisher)
         guarded = (self._classifier, self._writing)
+        self.filters = filters or IgnoreFilters()
         self._poller = Poller(settings, clock, self._topology, self._publisher, self._ready, *guarded, filters)
 
     async def run(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any, Final
 
@@ -34,6 +35,7 @@ from services.shared.mysql.inspection import (
     select_hosts,
 )
 from services.shared.mysql.privileges import grants_of, show_grants
+from services.shared.runtime.errors import InstanceUnknown
 from services.shared.topology.convert import cluster_to_proto, instance_to_proto, schema_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -42,6 +44,7 @@ Rows = Sequence[Mapping[str, Any]]
 Account = pb.Inspection.Account
 
 _HOSTS: Final = "hosts"
+_SEEDS_AT_ONCE: Final = 8
 _STILL_READING: Final = "recent changes of the schema (it is still being read; `primacy topology` will show the result)"
 
 
@@ -66,6 +69,8 @@ class Inspector:
         self._places = asyncio.Semaphore(CLUSTERS_AT_ONCE)
         self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)
         """By cluster ID. Two readings of a server would share its connection, and the first to end closes it."""
+        self._seed_turns = [asyncio.Lock() for _ in range(_SEEDS_AT_ONCE)]
+        """Two checks of one seed get the same lock, for the same reason."""
         self._waiting: dict[str, asyncio.Task[pb.InspectResponse]] = {}
 
     async def inspect(self, cluster: str) -> pb.InspectResponse:
@@ -81,6 +86,20 @@ class Inspector:
         if cluster_id not in self._waiting:
             self._waiting[cluster_id] = asyncio.create_task(self._inspect(cluster_id))
         return await asyncio.shield(self._waiting[cluster_id])
+
+    async def why_unreadable(self, key: InstanceKey) -> str:
+        """Return why a server could not be discovered, or "" if a login succeeds. It is not monitored afterwards."""
+        if reason := self._app.filters.why_ignored(key):
+            return reason
+        with suppress(InstanceUnknown):
+            self._app.instance(key)
+            return ""  # `Discover` accepts it, and an inspection may be using its connection.
+        async with self._seed_turns[hash(key) % len(self._seed_turns)]:
+            try:
+                results = await self._queries.ask(key, {"login": "SELECT 1"})
+            finally:
+                self._queries.forget(key)
+        return next((f"{key}: {gap.problem}" for gap in results.gaps), "")
 
     async def _inspect(self, cluster: str) -> pb.InspectResponse:
         async with self._turns[cluster], self._places:

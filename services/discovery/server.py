@@ -42,6 +42,7 @@ from services.discovery.ports import Resolver
 from services.shared.mapping import time_to_proto
 from services.shared.runtime.errors import DependencyUnavailable, InvalidField
 from services.shared.runtime.pacing import paced
+from services.shared.runtime.rpc.authorization import RoleMissing
 from services.shared.runtime.rpc.paging import Place, foreign_token, format_token, page_of
 from services.shared.runtime.rpc.requests import fields_from_request, key_from_request
 from services.shared.runtime.rpc.status import ErrorRule, ErrorTable
@@ -95,6 +96,14 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
             found=convert.endpoints_to_proto(discovered),
             refused=refused_to_proto(self._app.refused_around(discovered)),
         )
+
+    async def CheckSeed(self, request: pb.CheckSeedRequest, context: Context) -> pb.CheckSeedResponse:
+        """Log in to a server without monitoring it."""
+        key, caller = key_from_request(request.instance, "instance"), current_caller()
+        if not caller.role.includes(Role.OPERATOR) and not self._app.filters.is_vouched_for(key):
+            # Otherwise a viewer could scan ports from this host, and have the password sent to a server of their own.
+            raise RoleMissing(caller.name, "a seed outside of allow_instances", caller.role.word, Role.OPERATOR.word)
+        return pb.CheckSeedResponse(problem=await self._inspection.why_unreadable(key))
 
     async def DiscoverMany(self, request: pb.DiscoverManyRequest, context: Context) -> pb.DiscoverManyResponse:
         """Schedule probes of many servers."""
@@ -195,6 +204,8 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def ListClusters(self, request: pb.ListClustersRequest, context: Context) -> pb.ListClustersResponse:
         """Return one page of clusters, without verdicts: recovery adds them."""
+        if request.labels:
+            raise InvalidField("labels", "are selected by recovery: call its port, normally 14053")
         if request.min_verdict:
             raise InvalidField("min_verdict", "needs the verdicts of recovery: call its port, normally 14053")
         page, next_token = page_of(

@@ -111,6 +111,7 @@ from services.recovery.integrations.reporter import Reporter, SideEffectMetrics,
 from services.recovery.jobs.drills import Drills
 from services.recovery.jobs.errant import ErrantTransactions
 from services.recovery.jobs.fleet.apply import FleetRequests
+from services.recovery.jobs.homes import Homes
 from services.recovery.jobs.planned_work import PlannedWorkRequests
 from services.recovery.jobs.purge import BinaryLogs
 from services.recovery.jobs.release import Releases
@@ -128,7 +129,7 @@ from services.shared.group.server_keys import PinStore, ServerKeys
 from services.shared.mysql.connect import KeyPins
 from services.shared.registry.policy import Policy
 from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
-from services.shared.runtime.errors import DependencyUnavailable
+from services.shared.runtime.errors import DependencyUnavailable, DomainError
 from services.shared.runtime.rpc.assembly import Api, OpenChannel
 from services.shared.runtime.rpc.contract import process_of, public_services
 from services.shared.runtime.rpc.forwarding import ForwardInterceptor
@@ -268,9 +269,16 @@ class _Parts:
         settings, ports, state, telemetry = self.settings, self.ports, self.state, self.ports.telemetry
         sent = AuditedMessages(channels.consensus, ports.add_audit_record, settings.node)
         links = settings.link_url, settings.trace_url
-        self.notifier = Notifier(ports.targets, links, sent, lambda: state.leadership.local)
+        self.notifier = Notifier(ports.targets, links, sent, lambda: state.leadership.local, labels_of=self._labels_of)
         reporter = Reporter(settings.node, state, self.policies, telemetry.meter, telemetry.tracing, self.notifier)
         state.on_begin, state.on_end = reporter.began, reporter.ended
+
+    def _labels_of(self, name: str) -> dict[str, str]:
+        """Return the labels of a cluster, given its ID or its name; an unknown one has none."""
+        try:
+            return self.state.registry.labels_of(self.state.cluster_of(name)) if self.state.registry.labels else {}
+        except DomainError:
+            return {}
 
     def _make_routers(self, stack: AsyncExitStack) -> None:
         settings, ports, state = self.settings, self.ports, self.state
@@ -430,7 +438,8 @@ class _Parts:
         planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(work, server)
         clusters = ClusterServicer(self.records, self.forgetting, self.forcing)
         cluster_pb2_grpc.add_ClusterServiceServicer_to_server(clusters, server)
-        fleet = FleetRequests(self.records, self.consensus, self.monitoring.find_cluster, self.forgetting)
+        find_cluster, check_seed = self.monitoring.find_cluster, self.monitoring.check_seed
+        fleet = FleetRequests(self.records, self.consensus, find_cluster, check_seed, self.forgetting)
         fleet_pb2_grpc.add_FleetServiceServicer_to_server(FleetServicer(fleet), server)
         agent_pb2_grpc.add_AgentServiceServicer_to_server(self.agents, server)
         health_pb2_grpc.add_HealthServiceServicer_to_server(health, server)
@@ -465,6 +474,7 @@ class _Parts:
                 apart(ErrantTransactions(app).run),
                 apart(BinaryLogs(app).run),
                 apart(Drills(app, self.planned_work, self.health.clusters).run),
+                apart(Homes(app, self.health.clusters).run),
                 apart(self.planned_work.finish_drains),
                 apart(self.verifier.run),
                 apart(self.events.run),

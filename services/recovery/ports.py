@@ -191,6 +191,8 @@ class FleetStore(Protocol):
 
 FindCluster = Callable[[InstanceKey], Awaitable[str]]
 """Discovers a server, and returns the ID of its cluster; or raises `DeclarationRefused`."""
+CheckSeed = Callable[[InstanceKey], Awaitable[str | None]]
+"""Returns why a server cannot be discovered, or "" if it can. None: the caller may not have it contacted."""
 Refresh = Callable[[InstanceKey], Awaitable[Instance | None]]
 """Lets discovery on this node read a server in full, and returns the reading; None: there is none in time."""
 Unpin = Callable[[InstanceKey], Awaitable[None]]

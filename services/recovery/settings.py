@@ -110,8 +110,8 @@ class RecoverySettings(MysqlAccess):
     """File with the password of `proxysql_user`; unset: `admin`, which ProxySQL accepts from its own host only."""
 
     notify: tuple[NotifyTarget, ...] = Field(default=(), repr=False)
-    """Targets of messages about recoveries: each an Apprise URL such as `slack://…`, after the filters `severity=` and
-    `cluster=`, if any. Changes apply without a restart."""
+    """Targets of messages about recoveries: each an Apprise URL such as `slack://…`, after the filters `severity=`,
+    `cluster=` and `label=`, if any. Changes apply without a restart."""
     link_url: str = ""
     """URL of a page about a recovery, for messages, with `{recovery_id}` or `{trace_id}`; empty = none."""
 

@@ -14,8 +14,8 @@ from services.consensus.api.registry_server import check_strict_timeout, read_re
 from services.consensus.app import ConsensusApp
 from services.consensus.core.state.commands import ItemWrite, Origin, WriteDeclarations
 from services.consensus.core.state.registry import POLICY, Item, Registry
-from services.shared.group_version import GroupVersion
-from services.shared.registry.policy import has_strict_timeout
+from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
+from services.shared.registry.policy import has_strict_timeout, require_supported
 from services.shared.runtime.errors import DomainError, InvalidField
 from services.shared.runtime.system import in_thread
 
@@ -44,6 +44,12 @@ async def write_declarations(app: ConsensusApp, request: pb.WriteDeclarationsReq
     return pb.WriteDeclarationsResponse(refusals=refusals)
 
 
+def check_without_group(request: pb.WriteDeclarationsRequest) -> list[Refusal]:
+    """Return the refusals that a new group of this release would have."""
+    command = WriteDeclarations(origin=Origin("", "", ""), fencing_token=0, expected_version="", items=(), updates=())
+    return check_items(command, request, Registry({}, lambda: MAX_GROUP_VERSION))[1]
+
+
 def check_items(
     command: WriteDeclarations, request: pb.WriteDeclarationsRequest, stored: Registry
 ) -> tuple[WriteDeclarations, list[Refusal]]:
@@ -61,22 +67,27 @@ def check_items(
     if refusals:  # The other items would be checked against an incomplete result.
         return command, refusals
     result.write_all(0, 0, command)
+    group_version = stored.policy_view("").group_version
     name_counts = Counter(name.value.alias for name in result.all("cluster_name"))
     for number, write in writes.items():
         item = result.get(write.kind, write.key)
         try:
             # The check of a name reads all the others.
             if item is not None and (item.kind != "cluster_name" or name_counts[item.value.alias] > 1):
-                _check_item(item, stored.get(write.kind, write.key), result)
+                _check_item(item, stored.get(write.kind, write.key), result, group_version)
         except DomainError as error:
             refusals += _refusals(number, error)
     return command, refusals
 
 
-def _check_item(item: Item, before: Item | None, result: Registry) -> None:
+def _check_item(item: Item, before: Item | None, result: Registry, group_version: int) -> None:
     def sets(name: str) -> bool:
         return item.kind == POLICY and (before is None or getattr(before.value, name) != getattr(item.value, name))
 
+    if item.kind == POLICY:
+        require_supported(item.value, group_version)
+    if item.kind == "cluster_labels":
+        GroupVersion.V0_5.require(group_version, "a label")
     if sets("failure_timeout") and has_strict_timeout(item.value):
         check_strict_timeout(item.value, result)
     sets_degrade_after = sets("degrade_after") and item.value.degrade_after.ByteSize() > 0

@@ -38,6 +38,7 @@ from services.consensus.core.state.registry import (
     cluster_key,
     instance_key,
 )
+from services.shared.registry.labels import check_labels, parse_labels
 from services.shared.registry.policy import invalid_fields
 from services.shared.registry.settings import setting_refusal
 from services.shared.runtime.errors import InvalidField, parse_all
@@ -111,6 +112,10 @@ def _check_cluster_name(name: pb.ClusterName) -> None:
         raise InvalidField("alias", problem)
 
 
+def _check_cluster_labels(item: pb.ClusterLabels) -> None:
+    check_labels(parse_labels(item.labels))
+
+
 def _check_setting(setting: pb.Setting) -> None:
     refusal = setting_refusal(setting.name, setting.value)
     if refusal is not None:
@@ -162,6 +167,7 @@ KINDS: Final[Mapping[str, Kind]] = {
         Kind("signer", ("key_id",)),
         Kind("pool", ("name",)),
         Kind("cluster_name", ("cluster_id",), required=("alias",), check=_check_cluster_name),
+        Kind("cluster_labels", ("cluster_id",), required=("labels",), check=_check_cluster_labels),
         Kind("policy", ("scope",), reason_required=True, check=_check_policy),
         Kind(
             "setting",

@@ -26,6 +26,9 @@ lazy from services.shared.topology.convert import instance_from_proto
 lazy from services.shared.topology.role import Role
 
 _REPORTS = Api(Service.RECOVERY, report_pb2_grpc.ReportServiceStub)
+LabelOption = Annotated[
+    list[str] | None, typer.Option(metavar="NAME[=VALUE],...", help="Only clusters with these labels; * matches.")
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,14 +85,14 @@ class Clusters(TypedDict):
 
 
 @command()
-async def list_clusters(session: CommandSession[Clusters], wanted: ServerFilter) -> None:
+async def list_clusters(session: CommandSession[Clusters], wanted: ServerFilter, label: LabelOption = None) -> None:
     """List all clusters with their health, by name.
 
-    The filters select the clusters that have a matching server: `--role primary --site east` lists those whose primary
-    is in the site east.
+    The filters for servers select the clusters that have a matching one: `--role primary --site east` lists those whose
+    primary is in the site east.
     """
     health, discovered, servers = await asyncio.gather(
-        get_health(session.suite, "", is_basic=session.output is OutputFormat.TEXT),
+        get_health(session.suite, "", is_basic=session.output is OutputFormat.TEXT, labels=label or ()),
         session.suite.all(DISCOVERY, lambda stub: stub.ListClusters, discovery_pb2.ListClustersRequest()),
         wanted.read(session.suite) if wanted else asyncio.sleep(0, []),
     )
@@ -109,13 +112,17 @@ class Servers(TypedDict):
 
 @command()
 async def list_servers(
-    session: CommandSession[Servers], wanted: ServerFilter, cluster: OnlyClusterArgument = ""
+    session: CommandSession[Servers], wanted: ServerFilter, cluster: OnlyClusterArgument = "", label: LabelOption = None
 ) -> None:
     """List all servers, by cluster.
 
     The columns are those of `primacy topology`. ROLE is the role in the record of the cluster, if there is one.
     """
     servers, all_names = await asyncio.gather(wanted.read(session.suite, cluster), get_cluster_names(session.suite))
+    if label:
+        selected = await get_health(session.suite, "", is_basic=True, labels=label)
+        cluster_ids = {health.cluster_id for health in selected.clusters}
+        servers = [server for server in servers if server.cluster_id in cluster_ids]
     names = {server.cluster_id: all_names[server.cluster_id] for server in servers if server.cluster_id in all_names}
     session.show(
         lambda: server_table_lines(map(instance_from_proto, servers), names),
@@ -129,6 +136,7 @@ async def report(
     cluster: OnlyClusterArgument = "",
     since: SinceOption = "",
     until: UntilOption = "",
+    label: LabelOption = None,
 ) -> None:
     """Show the failovers, outages and losses of a period, by default of 30 days.
 
@@ -150,6 +158,6 @@ async def report(
         page = await session.suite.first(_REPORTS.call(lambda stub: stub.GetReport, request))
         return report_pb2.GetReportResponse(clusters=page.clusters, next_page_token=page.next_page_token)
 
-    first = report_pb2.GetReportRequest(cluster=cluster, since_time=since_time, until_time=until_time)
+    first = report_pb2.GetReportRequest(cluster=cluster, since_time=since_time, until_time=until_time, labels=label)
     response = await all_pages(get_page, first)
     session.show(lambda: report_lines(response), response)

@@ -196,6 +196,7 @@ def health_row(cluster: health_pb2.ClusterHealth) -> Row:
     return _compact(
         state=_word(health_pb2.Verdict, cluster.verdict, "VERDICT_"),
         name=cluster.name,
+        labels=[f"{name}={value}" for name, value in sorted(cluster.labels.items())],
         story=MessageToDict(cluster.story) or None,
         cause=_word(analysis_pb2.Condition.Type, cluster.cause, "TYPE_") if cluster.cause else None,
         conditions=[_condition(condition) for condition in cluster.conditions],

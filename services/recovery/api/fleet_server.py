@@ -25,9 +25,14 @@ class FleetServicer(fleet_pb2_grpc.FleetServiceServicer):
         document, etag = await self._fleet.export()
         return pb.ExportFleetResponse(document=document, etag=etag)
 
+    async def PlanFleet(self, request: pb.PlanFleetRequest, context: Any) -> pb.PlanFleetResponse:
+        terms = {field.name: value for field, value in request.ListFields()}
+        plan = await self.ApplyFleet(pb.ApplyFleetRequest(**terms, validate_only=True), context)
+        return pb.PlanFleetResponse(impact=plan.impact, etag=plan.etag, overrides=plan.overrides)
+
     async def ApplyFleet(self, request: pb.ApplyFleetRequest, context: Any) -> pb.ApplyFleetResponse:
         given = fields_from_request(request, *(() if request.validate_only else ("reason",)))
         given["owner"] = words_from_request(given["owner"].strip() or current_caller().name, "owner", _MAX_NAME)
         given["document"] = request.document.removeprefix("\ufeff")
-        impact, etag = await self._fleet.apply(Terms(**given))
-        return pb.ApplyFleetResponse(impact=impact, etag=etag)
+        impact, planned = await self._fleet.apply(Terms(**given))
+        return pb.ApplyFleetResponse(impact=impact, etag=planned.etag, overrides=planned.overrides.values())

@@ -18,6 +18,7 @@ from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.verdict import format_present
 from services.recovery.messages import convert_requests
 from services.shared.advice.convert import advice_to_proto
+from services.shared.registry.labels import LabelSelector
 from services.shared.runtime.errors import ClusterUnknown
 from services.shared.runtime.rpc.contract import LIST_CLUSTERS
 from services.shared.runtime.rpc.paging import MAX_PAGE_SIZE, page_of
@@ -69,7 +70,9 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
             await self._check_logins(self._named(request.cluster, known)[0].cluster_id)
             fleet, known = await self._monitor.read()
         clusters = self._named(request.cluster, known) if request.cluster else list(known.values())
-        matches = [cluster for cluster in clusters if cluster.verdict >= request.min_verdict]
+        selector = LabelSelector.parse(request.labels)
+        selected = (cluster for cluster in clusters if selector.matches(cluster.labels))
+        matches = [cluster for cluster in selected if cluster.verdict >= request.min_verdict]
         size = request.page_size or MAX_PAGE_SIZE
         page, following = page_of(matches, lambda cluster: (cluster.cluster_id,), size, request.page_token)
         response = health_pb2.GetHealthResponse(fleet=fleet, next_page_token=following)
@@ -137,6 +140,7 @@ def _in_basic_view(cluster: health_pb2.ClusterHealth) -> health_pb2.ClusterHealt
     return health_pb2.ClusterHealth(
         cluster_id=cluster.cluster_id,
         name=cluster.name,
+        labels=cluster.labels,
         primary=cluster.primary,
         verdict=cluster.verdict,
         cause=cluster.cause,
@@ -164,8 +168,10 @@ def cluster_list_handler(
     """Return the handler of `DiscoveryService.ListClusters`, which adds the verdicts to the clusters of discovery."""
 
     async def list_with_verdicts(request: ListClustersRequest, _context: Any) -> ListClustersResponse:
-        clusters = await list_clusters()
+        selector, clusters = LabelSelector.parse(request.labels), await list_clusters()
         _, known = await monitor.read()
+        labels = {cluster_id: health.labels for cluster_id, health in known.items()}
+        clusters = [cluster for cluster in clusters if selector.matches(labels.get(cluster.cluster_id, {}))]
         for cluster in clusters:
             health = known.get(cluster.cluster_id)
             cluster.verdict = Cluster.Verdict.ValueType(health.verdict if health else health_pb2.VERDICT_UNKNOWN)

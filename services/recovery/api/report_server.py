@@ -28,6 +28,7 @@ from services.recovery.health.report import (
     with_measured_outages,
 )
 from services.shared.mapping import time_to_proto
+from services.shared.registry.labels import LabelSelector
 from services.shared.runtime.clock import from_wall_us, to_wall_us, until_tick_s, utc_now, wall_clock_ms
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, InvalidField
 from services.shared.runtime.pacing import paced
@@ -72,6 +73,8 @@ class ReportServicer(report_pb2_grpc.ReportServiceServicer, node_report_pb2_grpc
             }
             if not names:
                 raise ClusterUnknown(request.cluster)
+        selector = LabelSelector.parse(request.labels)
+        names = {key: name for key, name in names.items() if selector.matches(clusters[key].labels)}
         size = request.page_size or MAX_PAGE_SIZE
         page, following = page_of(list(names), lambda key: (names[key], key), size, request.page_token)
 

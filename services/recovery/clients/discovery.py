@@ -78,6 +78,17 @@ class DiscoveryClient:
             raise DeclarationRefused(parse_error(error).message) from None
         return str(response.instance.cluster_id)
 
+    async def check_seed(self, seed: InstanceKey) -> str | None:
+        """Implement `CheckSeed` for the caller."""
+        request = discovery_pb2.CheckSeedRequest(instance=str(seed))
+        try:
+            response = await self._stub.CheckSeed(request, timeout=_CLUSTER_TIMEOUT_S, metadata=forwarded_caller())
+        except grpc.aio.AioRpcError as error:
+            if error.code() is grpc.StatusCode.PERMISSION_DENIED:
+                return None
+            raise DependencyUnavailable("discovery", parse_error(error).message) from None
+        return str(response.problem)
+
     async def refresh(self, endpoint: InstanceKey) -> Instance | None:
         request = discovery_pb2.RefreshRequest(instance=str(endpoint))
         try:

@@ -161,6 +161,7 @@ class Assessor:
         name = state.stable_alias(cluster_id, discovered.alias) or cluster_id
         ready = readiness.add_restart_advice(ready, cluster, state.snapshot.scope_argument(cluster_id))
         health = build_cluster_health(cluster_id, name, [*analysed, add_transition_time(ready, earlier, now, analysed)])
+        health.labels.update(state.registry.labels_of(cluster_id))
         health.rebuild_obstacle = self._evidence.rebuild_refusals.get(cluster_id, "")
         if primary and not (health.rebuild_obstacle or self._app.node.side_effects.hooks.at(HookPoint.REBUILD)):
             health.rebuild_obstacle = why_no_copy(reports, self._app.node.agents.copy_host, primary, members, policy)

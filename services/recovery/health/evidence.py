@@ -138,6 +138,7 @@ class Evidence:
             state.shape_version_of(cluster_id),
             state.conditions.get(cluster_id),
             state.registry.durability.get(cluster_id),
+            state.registry.labels.get(cluster_id),
             self.shared,
             self.logins.get(cluster_id),
             self.rebuild_refusals.get(cluster_id),

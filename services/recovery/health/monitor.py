@@ -220,6 +220,7 @@ class HealthMonitor:
         name = self._state.stable_alias(cluster_id, cluster.alias) or cluster_id
         unknown = build_cluster_health(cluster_id, name, [NOT_CHECKED_YET])
         unknown.story.CopyFrom(_NOT_ASSESSED)
+        unknown.labels.update(self._state.registry.labels_of(cluster_id))
         return unknown
 
     async def refresh(self, *, is_requested: bool = True) -> None:

@@ -1,4 +1,4 @@
-"""The verdict on health as metrics. A healthy cluster has at most five series, and one for each verified replica."""
+"""The verdict on health as metrics. A healthy cluster has at most six series, and one for each verified replica."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from primacy.recovery.v1.recovery_pb2 import Loss
 from services.recovery.controller.state import NodeState
 from services.recovery.health.verdict import get_type_name, get_verdict, is_explained_by
 from services.recovery.integrations.reporter import PREFIX
+from services.shared.registry.labels import metric_name_of
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.telemetry.providers import add_gauge
 
@@ -43,6 +44,11 @@ def add_health_gauges(
                 if condition.status != Condition.STATUS_TRUE:
                     yield _observation(condition, cluster=cluster.name, cluster_id=cluster.cluster_id)
 
+    def cluster_labels() -> Iterator[Observation]:
+        for cluster in clusters():
+            if labels := {metric_name_of(name): value for name, value in cluster.labels.items()}:
+                yield Observation(1, {"cluster": cluster.name, "cluster_id": cluster.cluster_id, **labels})
+
     def group_verdict() -> list[Observation]:
         return [Observation(_level(max(map(get_verdict, fleet().conditions), default=pb.VERDICT_UNKNOWN)))]
 
@@ -58,6 +64,7 @@ def add_health_gauges(
     gauge("leader", "Whether this node leads.", lambda: [Observation(int(state.leadership.local))])
     per_cluster("cluster_verdict", f"The verdict on a cluster: {scale}", lambda cluster: _level(cluster.verdict))
     gauge("cluster_condition", f"The conditions of a cluster that are not true: {scale}", cluster_conditions)
+    gauge("cluster_labels", "1 for a cluster with labels, each of them as `label_NAME`.", cluster_labels)
     per_cluster("cluster_explained", "Present if a condition of the group explains the verdict.", explained)
     per_cluster("promotable_replicas", "Replicas that the last dry run could promote.", _promotable)
     per_cluster("expected_outage_seconds", "Measured time without writes in the last failover.", _outage_s)

@@ -28,9 +28,11 @@ from pydantic import (
     create_model,
 )
 
-from services.shared.registry.policy import FIELDS, SIZES, Policy, value_text
+from services.shared.registry.home import DAYS, parse_day
+from services.shared.registry.policy import FIELDS, SIZES, TEXTS, Policy, value_text
 from services.shared.registry.settings import KNOWN
 from services.shared.runtime.config.values import (
+    MAX_FLEET_FILE,
     exact_duration_text,
     exact_size_text,
     parse_duration,
@@ -46,8 +48,15 @@ KeyPath = tuple[str, ...]
 
 _HEADER: Final = "# The declarations of a primacy fleet. `primacy apply FILE --plan` shows what would change.\n"
 _LIST: Final = {"type": ["array", "string"], "items": {"type": "string"}}
-_MAX_MISTAKES: Final = 20
-_DAYS: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
+MAX_MISTAKES: Final = 20
+_MAX_EXPLAINED: Final = 1_000
+"""Finding the nearest key of each mistake takes time."""
+_MAX_TEXT: Final = 8192
+"""In one value. Splitting a longer text at its commas could take quadratic time."""
+_TOKEN: Final = re.compile(
+    r'"""(?:\\.|[^\\])*?"{3,5}|' r"'''.*?'{3,5}|" r'"(?:\\.|[^"\\])*"|' r"'[^']*'|#[^\n]*|[][{}\n]", re.DOTALL
+)
+"""A string of one of the four kinds, a comment, a bracket or a line break."""
 _WEEKLY: Final = re.compile(r"([a-z]{3,})[\s,]+([01]?\d|2[0-3]):([0-5]\d)\s*(utc|z)")
 
 
@@ -66,9 +75,8 @@ class WeeklyTime(NamedTuple):
     @classmethod
     def parse(cls, value: object) -> WeeklyTime:
         if match := _WEEKLY.fullmatch(str(value).strip().lower()):
-            for number, day in enumerate(_DAYS):
-                if day.lower().startswith(match[1]):
-                    return cls(number, int(match[2]), int(match[3]))
+            with suppress(ValueError):
+                return cls(parse_day(match[1]), int(match[2]), int(match[3]))
         raise ValueError('is not a day and a time in UTC, such as "Tuesday 03:00 UTC"')
 
     def next_after(self, now: datetime) -> datetime:
@@ -81,7 +89,7 @@ def file_value(name: str, value: Any) -> Any:
     """Return a value as the file has it. Unlike the output for people, it is never rounded."""
     match value:
         case WeeklyTime(day, hour, minute):
-            return f"{_DAYS[day]} {hour:02}:{minute:02} UTC"
+            return f"{DAYS[day]} {hour:02}:{minute:02} UTC"
         case timedelta():
             return exact_duration_text(value)
         case int() if name in SIZES and value:
@@ -104,7 +112,25 @@ def write_fleet_file(tables: Mapping[str, Any]) -> str:
 
 def _parsed(parse: Callable[[Any], Any], **schema: Any) -> Any:
     """Return the type of a value that a function parses, with its JSON schema."""
-    return Annotated[Any, PlainValidator(parse), WithJsonSchema(schema)]
+
+    def validate(value: object) -> Any:
+        texts = value if isinstance(value, list) else [value]
+        if any(isinstance(text, str) and len(text) > _MAX_TEXT for text in texts):
+            raise ValueError(f"has a text of more than {_MAX_TEXT} characters")
+        return parse(value)
+
+    return Annotated[Any, PlainValidator(validate), WithJsonSchema(schema)]
+
+
+def _text(value: object) -> str:
+    if not isinstance(value, str):
+        raise ValueError("is not a text in quotes")
+    return value.strip()
+
+
+def _label(value: object) -> str:
+    """Return the value of a label. A fraction needs quotes, because 1.10 would become 1.1."""
+    return json.dumps(value) if isinstance(value, int) else _text(value)
 
 
 def _choice(kind: type[enum.Enum]) -> Any:
@@ -153,6 +179,8 @@ def _policy_type(name: str, hint: Any) -> Any:
     kind = (get_args(hint) or (hint,))[0]
     if name in SIZES:
         return _parsed(_size, type=["string", "integer"])
+    if name in TEXTS:
+        return _parsed(_text, type="string")
     if kind is timedelta:
         return _parsed(_duration, type=["string", "integer"])
     if kind is int:
@@ -183,6 +211,7 @@ _Endpoints: Any = _parsed(lambda value: tuple(map(InstanceKey.parse, split_list(
 _Mode: Any = _POLICY_KEYS["mode"][0]
 _Rule: Any = _choice(PromotionRule)
 _Weekly: Any = _parsed(WeeklyTime.parse, type="string")
+_Label: Any = _parsed(_label, type=["string", "integer", "boolean"])
 _Settings: Any = _parsed(_settings, type="object", properties={name: {} for name in KNOWN})
 
 
@@ -191,6 +220,7 @@ class ClusterTable(_Table):
 
     seeds: _Endpoints = Field(default_factory=tuple, description="Its servers as HOST:PORT, by which it is found.")
     domain: str = _absent("Its domain, as for `primacy cluster name set`.")
+    labels: dict[str, _Label] = Field(default_factory=dict, description='Free labels, such as team = "payments".')
     drill: _Weekly = _absent('When it switches over each week, such as "Tuesday 03:00 UTC".')
     standbys: dict[str, _Endpoints] = Field(default_factory=dict, description="The servers of each standby, by name.")
     policy: PolicyTable = Field(default_factory=lambda: _NO_POLICY)
@@ -216,31 +246,35 @@ class FleetFile(_Table):
 
 def parse_fleet_file(document: str) -> FleetFile:
     """Return the content of a document, or raise `InvalidField` with the line of each mistake."""
+    if len(document.encode()) > MAX_FLEET_FILE:
+        raise InvalidField("document", f"is larger than {exact_size_text(MAX_FLEET_FILE)}, the limit of a fleet file")
     try:
         return FleetFile.model_validate(tomllib.loads(document))
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         problem, _, place = str(error).removesuffix(")").partition(" (at ")
         raise InvalidField(place or "document", f"is not valid TOML: {problem}") from None
     except ValidationError as error:
-        mistakes = [(tuple(map(str, detail["loc"])), _problem_of(detail)) for detail in error.errors()]
+        mistakes = [(tuple(map(str, detail["loc"])), _problem_of(detail)) for detail in error.errors()[:_MAX_EXPLAINED]]
         raise locate_mistakes(document, mistakes) from None
 
 
 def _problem_of(detail: Mapping[str, Any]) -> str:
     if detail["type"] in ("model_type", "dict_type"):
-        return "is not a table, such as [clusters.shop]"
+        example = 'labels = { team = "payments" }' if detail["loc"][2:] == ("labels",) else "[clusters.shop]"
+        return f"is not a table, such as {example}"
     if detail["type"] != "extra_forbidden":
         return str(detail["msg"]).removeprefix("Value error, ").removeprefix("Input ")
     *tables, key = detail["loc"]
     table = PolicyTable if len(tables) % 2 else _TABLES[tables[0] if tables else ""]
     options = {field.metadata["option"].replace("-", "_"): name for name, field in FIELDS.items()}
-    nearest = difflib.get_close_matches(options.get(key := key.replace("-", "_"), key), table.model_fields, n=1)
+    key = key.replace("-", "_")
+    if key in FIELDS and key not in table.model_fields:
+        return "is not a known key here; it belongs in the table `policy` of the fleet or of a cluster"
+    nearest = difflib.get_close_matches(options.get(key, key), table.model_fields, n=1)
     if nearest:
         return f"is not a known key; did you mean {nearest[0]}"
     if len(tables) == 2 and isinstance(detail["input"], dict):
         return "is not a known key; a name with dots needs quotes"
-    if key in FIELDS:
-        return "is not a known key here; it belongs in the table `policy` of the fleet or of a cluster"
     return "is not a known key; `primacy export --schema` lists them"
 
 
@@ -267,24 +301,36 @@ def locate_mistakes(document: str, mistakes: Iterable[tuple[KeyPath, str]]) -> I
         return next((lines[key] for key in around if key in lines), 0)
 
     located = sorted({(line_of(path), path_text(path), problem) for path, problem in mistakes})
-    violations = [(f"line {line}: {key}" if line else key, problem) for line, key, problem in located[:_MAX_MISTAKES]]
+    violations = [(f"line {line}: {key}" if line else key, problem) for line, key, problem in located[:MAX_MISTAKES]]
     return InvalidField(*violations[0], tuple(violations[1:]))
 
 
 def _key_lines(document: str) -> Iterator[tuple[int, KeyPath]]:
     """Yield the line and the path of each table and key. tomllib keeps no positions, so it gets each statement."""
     table: KeyPath = ()
-    statement, first = "", 1
-    for number, line in enumerate(document.split("\n"), start=1):
-        statement += f"{line}\n"
-        with suppress(tomllib.TOMLDecodeError):  # The statement continues on the next line.
-            paths = list(_paths(tomllib.loads(statement)))
-            if statement.lstrip().startswith("["):
-                table = paths[0]
-                yield first, table
-            else:
-                yield from ((first, (*table, *path)) for path in paths)
-            statement, first = "", number + 1
+    number = 1
+    for statement in _split_statements(document):
+        paths = list(_paths(tomllib.loads(statement)))
+        if statement.lstrip().startswith("["):
+            table = paths[0]
+            yield number, table
+        else:
+            yield from ((number, (*table, *path)) for path in paths)
+        number += statement.count("\n")
+
+
+def _split_statements(document: str) -> Iterator[str]:
+    """Yield the statements of valid TOML. One ends at a line break outside of strings and brackets."""
+    start = depth = 0
+    for token in _TOKEN.finditer(document):
+        if token[0] in ("[", "{"):
+            depth += 1
+        elif token[0] in ("]", "}"):
+            depth -= 1
+        elif token[0] == "\n" and not depth:
+            yield document[start : token.end()]
+            start = token.end()
+    yield document[start:]
 
 
 def _paths(table: Mapping[str, Any]) -> Iterator[KeyPath]:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.shared.group_version import MIN_GROUP_VERSION
+from services.shared.registry.labels import parse_labels
 from services.shared.runtime.clock import to_wall
 from services.shared.topology.convert import key_from_proto, rule_from_proto
 from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
@@ -58,6 +59,7 @@ _PLACES: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "tag": ("tags", lambda tag: (key_from_proto(tag.instance), tag.name)),
     "pool": ("pools", lambda pool: pool.name),
     "cluster_name": ("names", lambda name: name.cluster_id),
+    "cluster_labels": ("labels", lambda labels: labels.cluster_id),
     "durability_state": ("durability", lambda state: state.cluster_id),
     "known_router": ("routers", lambda router: router.router),
     "known_agent": ("agents", lambda agent: key_from_proto(agent.instance)),
@@ -65,7 +67,7 @@ _PLACES: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "setting": ("settings", lambda setting: setting.name),
 }
 """Attribute of `Registry` and key there, by field of `RegistryItem`."""
-DECLARED_KINDS: Final = ("setting", "policy", "cluster_name", "instance_site", "promotion_rule")
+DECLARED_KINDS: Final = ("setting", "policy", "cluster_name", "cluster_labels", "instance_site", "promotion_rule")
 """The kinds of items that a fleet file declares."""
 
 
@@ -99,6 +101,7 @@ class Registry:
     sites: Mapping[InstanceKey, pb.InstanceSite] = field(default_factory=dict)
     routers: Mapping[str, pb.KnownRouter] = field(default_factory=dict)
     agents: Mapping[InstanceKey, pb.KnownAgent] = field(default_factory=dict)
+    labels: Mapping[str, pb.ClusterLabels] = field(default_factory=dict)
     policy_revision: int = 0
     group_version: int = MIN_GROUP_VERSION
 
@@ -187,6 +190,9 @@ class Registry:
     def rule_of(self, instance: InstanceKey) -> PromotionRule | None:
         item = self.rules.get(instance)
         return None if item is None else rule_from_proto(item.rule)
+
+    def labels_of(self, cluster_id: str) -> dict[str, str]:
+        return parse_labels(self.labels[cluster_id].labels) if cluster_id in self.labels else {}
 
     def site_of(self, endpoints: Iterable[InstanceKey]) -> str:
         """Return the site of a server, from the first of its endpoints for which one is set; empty = none is."""

@@ -21,6 +21,7 @@ from services.shared.group_version import GroupVersion
 from services.shared.mapping import mapping
 from services.shared.runtime.config.values import exact_duration_text, exact_size_text, split_list
 from services.shared.topology.key import InstanceKey
+lazy from services.shared.registry.home import Window
 lazy from services.shared.registry.items import Registry, Scope, author, scopes_of
 lazy from services.shared.runtime.config.patterns import is_regex, matches_host, parse_host_patterns
 
@@ -143,6 +144,13 @@ class Policy:
         None, "When a disk runs low, purge unneeded binary logs of this age; 0 = not set."
     )
     max_log_size: int | None = _field(None, "Also purge them when those of a server exceed this size; 0 = no limit.")
+    home: str | None = _field(None, "Switch back to this site or server after a failover.", since=GroupVersion.V0_5)
+    home_after: timedelta = _field(
+        timedelta(minutes=10), "Switch back when the cluster has been healthy for this long.", since=GroupVersion.V0_5
+    )
+    home_window: str | None = _field(
+        None, "Switch back only then, as in 'Mon-Fri 02:00-05:00 UTC'.", since=GroupVersion.V0_5
+    )
     next_steps: bool = _field(True, "Let `status` name the next step until the cluster is protected and routed.")
 
     sources: Mapping[str, pb.Policy] = field(default_factory=dict, compare=False, repr=False)
@@ -215,6 +223,8 @@ FIELDS: Final = {declared.name: declared for declared in fields(Policy) if decla
 """The fields that operators set, by name."""
 SIZES: Final = ("max_log_size",)
 """The fields whose number is a size in bytes."""
+TEXTS: Final = ("home", "home_window")
+"""The fields that have one text, not a list."""
 _COMPANIONS: Final = {"loss_rule": "max_lost_transactions", "min_observers": "without_observers"}
 """A policy that sets the first field also decides the second: `lossless` must not inherit the limit of `bounded`."""
 _SHORTEST_TIMEOUTS: Final = {"failure_timeout": timedelta(seconds=1), "stall_timeout": MIN_LENIENT_TIMEOUT}
@@ -370,6 +380,13 @@ def invalid_fields(stored: pb.Policy) -> Iterator[tuple[str, str]]:
         yield "max_log_size", "is less than 1MiB; a size needs a unit, as in 50GiB"
     if stored.HasField("min_observers") and not 1 <= stored.min_observers <= _MAX_OBSERVERS:
         yield "min_observers", f"is not between 1 and {_MAX_OBSERVERS}"
+    if stored.HasField("home") and (not stored.home.strip() or "," in stored.home):
+        yield "home", "is not one site or one server"
+    if stored.HasField("home_window"):
+        try:
+            Window.parse(stored.home_window)
+        except ValueError as error:
+            yield "home_window", str(error)
     for pattern in stored.promotion_ignore_hosts:
         try:
             if not parse_host_patterns([pattern]):

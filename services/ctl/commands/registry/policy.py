@@ -37,6 +37,7 @@ from services.ctl.text import line, warn, wrapped
 from services.shared.registry.policy import (
     FIELDS,
     SIZES,
+    TEXTS,
     Durability,
     Mode,
     Policy,
@@ -109,7 +110,7 @@ def _option(name: str) -> inspect.Parameter:
     elif kind is timedelta:
         details = {"metavar": "DURATION", "parser": _duration}
     elif kind is str:
-        kind = list[str]
+        kind = str if name in TEXTS else list[str]
     else:
         choices: Any = enum.StrEnum  # With the spelling of the command line: `availability-first`.
         kind = choices(kind.__name__, {member.name: value_text(member) for member in kind})

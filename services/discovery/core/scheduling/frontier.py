@@ -149,6 +149,11 @@ class IgnoreFilters:
         """Return a refusal if `ignore_instances` matches an endpoint, which is then never probed."""
         return _describe_first_match(self.instances, key, "ignored by ignore_instances")
 
+    def is_vouched_for(self, key: InstanceKey) -> bool:
+        """Return whether the allow list has an endpoint, or a database server of this host listens there."""
+        is_allowed = any(_is_within(key.host, network) for network in self.allowed)
+        return is_allowed or (self.is_genuine is not None and self.is_genuine(key))
+
     def why_report_ignored(self, key: InstanceKey, reporter: Instance) -> str:
         """Return a refusal if the allow list or an ignore pattern rules out a reported endpoint."""
         if reason := self.why_ignored(key):

@@ -42,7 +42,7 @@ export function clusterView(name, serverName) {
       'div',
       { class: 'toolbar' },
       h('h1', null, mark(cluster.state, ''), ' ', shorten(cluster.alias), h('span', { class: 'verdict' }, STATES[cluster.state])),
-      h('p', { class: 'quiet' }, subtitle(cluster, id)),
+      h('p', { class: 'quiet' }, [subtitle(cluster, id), ...(cluster.health?.labels ?? [])].join(' · ')),
       h(
         'div',
         { class: 'actions' },

@@ -157,6 +157,12 @@ export const stateOfVerdict = (verdict) => (verdict?.state === 'healthy' ? 'good
 
 export const conditionOf = (health, type) => health?.conditions?.find((condition) => condition.type === type) ?? { status: 'unknown' };
 
+/** Return whether a cluster matches a word of a search in lower case. `team=pay` does not select the team `payments`. */
+export function matchesWord({ health, text }, word) {
+  const label = health?.labels?.find((label) => word.startsWith(label.slice(0, label.indexOf('=') + 1)));
+  return label ? `${label.toLowerCase()} `.startsWith(word.endsWith('=') ? word : `${word} `) : text.includes(word);
+}
+
 /** Return what the fleet's page shows of a cluster. */
 export function summary(id) {
   if (!summaries.has(id)) summaries.set(id, summarise(id));
@@ -185,7 +191,7 @@ function summarise(id) {
     replicas: replicas.map(([name]) => serverState(name)),
     lag: lagOf(replicas.filter(([name]) => !absencesOf(name).length).map(([, server]) => server)),
     loss: outlook(health),
-    text: [cluster.alias, cluster.domain, id, ...servers.flatMap(([name, each]) => words(name, each))].join(' ').toLowerCase(),
+    text: [cluster.alias, cluster.domain, id, ...(health?.labels ?? []), ...servers.flatMap(([name, each]) => words(name, each))].join(' ').toLowerCase(),
   };
 }
 

@@ -2,7 +2,7 @@
 
 import { fleetButton } from './actions.js';
 import { h } from './dom.js';
-import { clusters, fleet, stateOfVerdict, WORST_FIRST } from './fleet.js';
+import { clusters, fleet, matchesWord, stateOfVerdict, WORST_FIRST } from './fleet.js';
 import { unmetConditions } from './health.js';
 import { reportView } from './report.js';
 import { href, longName, mark, plural, prose, span, STATES } from './show.js';
@@ -34,7 +34,7 @@ export function fleetView() {
   const state = stateOfVerdict(fleet.verdict);
   const wanted = filter.text.toLowerCase().split(/\s+/).filter(Boolean);
   const rows = summaries.filter(
-    (cluster) => (!filter.state || cluster.state === filter.state) && wanted.every((word) => cluster.text.includes(word)),
+    (cluster) => (!filter.state || cluster.state === filter.state) && wanted.every((word) => matchesWord(cluster, word)),
   );
   return [
     h(
@@ -47,8 +47,8 @@ export function fleetView() {
       h('input', {
         id: 'search',
         type: 'search',
-        placeholder: 'Host, alias, tag or version',
-        'aria-label': 'Search clusters by host, alias, tag or version',
+        placeholder: 'Host, alias, label or tag',
+        'aria-label': 'Search clusters by host, alias, label, tag or version',
         value: filter.text,
         oninput: (event) => {
           filter.text = event.target.value;

@@ -79,6 +79,7 @@ class Notifier:
         sent: SentMessages,
         leads: Callable[[], bool],
         send: Send | None = None,
+        labels_of: Callable[[str], Mapping[str, str]] = lambda _: {},
     ) -> None:
         """Create the notifier.
 
@@ -86,9 +87,11 @@ class Notifier:
             targets: Returns the current targets.
             links: URLs of pages about a recovery, with `{recovery_id}` or `{trace_id}`.
             send: Sends a message once; None = by Apprise.
+            labels_of: Returns the labels of a cluster, given its name.
         """
         self._targets = targets
         self._links = links
+        self._labels_of = labels_of
         self._sent = sent
         self._leads = leads
         self._send = send or send_now
@@ -98,9 +101,10 @@ class Notifier:
 
     def send(self, notification: Notification) -> None:
         """Send a message to all targets that want it and have not got it, without waiting."""
+        labels = self._labels_of(notification.cluster)
         for number, target in enumerate(self._targets(), start=1):
             key = f"{notification.event} > {target.name} {number}"
-            if target.wants(notification) and self._is_new(key, notification.begin_time):
+            if target.wants(notification, labels) and self._is_new(key, notification.begin_time):
                 try:
                     self._queue_of(target).put_nowait((key, self._linked(notification)))
                 except asyncio.QueueFull:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from fnmatch import fnmatchcase
 
 from services.recovery.core.model.recovery import Recovery
+from services.shared.registry.labels import LabelSelector
+from services.shared.runtime.errors import InvalidField
 
 
 class Severity(enum.IntEnum):
@@ -53,32 +56,40 @@ class Target:
         url: Address for Apprise, such as `slack://…` or `mailto://…`; it contains secrets.
         severity: The lowest one that is sent.
         clusters: Pattern for the name of the cluster, such as `shop*`.
+        labels: The labels that the cluster must have.
     """
 
     url: str
     severity: Severity = Severity.WARNING
     clusters: str = "*"
+    labels: LabelSelector = field(default_factory=LabelSelector)
 
     @classmethod
     def parse(cls, text: str) -> Target:
-        """Parse a URL after the filters `severity=…` and `cluster=…`, if any; `ValueError` never repeats the text."""
+        """Parse a URL after the filters `severity=…`, `cluster=…` and `label=…`; no `ValueError` has the text."""
         *filters, url = text.split() or ("",)
         if "://" not in url:
             raise ValueError("the last word is not a URL such as slack://…")
-        target = cls(url)
+        target, labels = cls(url), []
         for condition in filters:
             name, _, value = condition.partition("=")
             if name == "severity" and value.upper() in Severity.__members__:
                 target = replace(target, severity=Severity[value.upper()])
             elif name == "cluster" and value:
                 target = replace(target, clusters=value)
+            elif name == "label":
+                labels.append(value)
             else:
-                raise ValueError("use severity=info|warning|critical or cluster=PATTERN before the URL")
-        return target
+                raise ValueError("use severity=info|warning|critical, cluster=NAME or label=NAME=VALUE before the URL")
+        try:
+            return replace(target, labels=LabelSelector.parse(labels))
+        except InvalidField:
+            raise ValueError("write a label as label=team=payments before the URL") from None
 
-    def wants(self, notification: Notification) -> bool:
-        matches = not notification.cluster or fnmatchcase(notification.cluster, self.clusters)
-        return matches and notification.severity >= self.severity
+    def wants(self, notification: Notification, labels: Mapping[str, str] = frozendict()) -> bool:
+        """Return whether it gets a message; `labels` are those of its cluster."""
+        is_selected = fnmatchcase(notification.cluster, self.clusters) and self.labels.matches(labels)
+        return (is_selected or not notification.cluster) and notification.severity >= self.severity
 
     @property
     def name(self) -> str:

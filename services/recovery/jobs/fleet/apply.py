@@ -27,8 +27,8 @@ from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.jobs.fleet.declared import DeclaredFleet
 from services.recovery.jobs.fleet.difference import Difference
 from services.recovery.jobs.fleet.impact import describe_difference, list_new_durabilities
-from services.recovery.ports import FindCluster, FleetStore, JournalRefused, JournalUnavailable
-from services.shared.registry.fleet_file import FleetFile, KeyPath, locate_mistakes, parse_fleet_file
+from services.recovery.ports import CheckSeed, FindCluster, FleetStore, JournalRefused, JournalUnavailable
+from services.shared.registry.fleet_file import MAX_MISTAKES, FleetFile, KeyPath, locate_mistakes, parse_fleet_file
 from services.shared.registry.items import DISCOVERING_POOL, FLEET
 from services.shared.registry.policy import Policy
 from services.shared.runtime.clock import utc_now
@@ -44,6 +44,7 @@ _ARRIVAL_S: Final = 15.0
 """Longest wait until this node has a change that another service has made."""
 _DISCOVERING: Final = timedelta(minutes=15)
 """How long new clusters are only observed if the leader fails, and the file is not applied again."""
+_MAX_CHECKED_SEEDS: Final = 10
 _MAX_READ_CLUSTERS: Final = 20
 """Clusters whose servers are read to check a new durability."""
 
@@ -66,40 +67,56 @@ class Terms:
 class FleetRequests:
     """Exports and applies the fleet file, on the leader; errors as in `Records`."""
 
-    def __init__(self, records: Records, store: FleetStore, find_cluster: FindCluster, forgetting: Forgetting) -> None:
+    def __init__(
+        self,
+        records: Records,
+        store: FleetStore,
+        find_cluster: FindCluster,
+        check_seed: CheckSeed,
+        forgetting: Forgetting,
+    ) -> None:
         self._records, self._store, self._find_cluster, self._forgetting = records, store, find_cluster, forgetting
         self._state = records.app.node.state
+        self._check_seed = check_seed
         self._turn = asyncio.Lock()
+        self._plan_turn = asyncio.Lock()
+        """Any viewer may plan, so plans take one thread at most, and no apply waits for them."""
 
     async def export(self) -> tuple[str, str]:
         """Return the document, with all changes that were committed before the call, and its etag."""
         fleet = await self._records.repeating(self._read_fleet)
         return await in_thread(lambda: (fleet.export(), fleet.etag))
 
-    async def apply(self, terms: Terms) -> tuple[Impact, str]:
-        """Return the plan and its etag, and carry it out unless `terms.validate_only` is set.
+    async def apply(self, terms: Terms) -> tuple[Impact, Difference]:
+        """Return the plan and its difference, and carry it out unless `terms.validate_only` is set.
 
         Raises:
             InvalidField: The document has mistakes.
             FleetChanged: `terms.etag` is that of another state or of another plan.
         """
         self._records.token()
-        await self._give_way()
-        file = await in_thread(parse_fleet_file, terms.document)
         try:
+            if terms.validate_only:
+                async with self._plan_turn:
+                    file = await self._parse(terms)
+                    planned, impact = await self._records.repeating(partial(self._attempt, file, terms))
+                    return impact, planned
             # A caller that leaves must not leave new clusters without their policies.
-            return await asyncio.shield(self._apply(file, terms))
+            return await asyncio.shield(self._apply(await self._parse(terms), terms))
         except RecordChanged:
             raise FleetChanged from None
 
-    async def _apply(self, file: FleetFile, terms: Terms) -> tuple[Impact, str]:
+    async def _parse(self, terms: Terms) -> FleetFile:
+        await self._give_way()
+        return await in_thread(parse_fleet_file, terms.document)
+
+    async def _apply(self, file: FleetFile, terms: Terms) -> tuple[Impact, Difference]:
         async with self._turn:
             planned, impact = await self._records.repeating(partial(self._attempt, file, terms))
-            if planned.undiscovered and not terms.validate_only:
+            if planned.undiscovered:
                 impact = await self._apply_with_new_clusters(file, terms, planned)
-            if not terms.validate_only:
-                await self._end_discovering(terms)
-            return impact, planned.etag
+            await self._end_discovering(terms)
+            return impact, planned
 
     async def _apply_with_new_clusters(self, file: FleetFile, terms: Terms, planned: Difference) -> Impact:
         seed_ids: dict[InstanceKey, str] = {}
@@ -131,7 +148,11 @@ class FleetRequests:
         if difference.unpublished and not terms.validate_only:  # This leader or a former one has just discovered them.
             await _until(lambda: difference.unpublished <= self._state.primaries.keys())
             difference = await self._compare(file, terms)
-        if difference.changes and terms.etag and not _is_confirmed(difference, terms.etag, planned):
+        if (
+            (difference.changes or difference.undiscovered)
+            and terms.etag
+            and not _is_confirmed(difference, terms.etag, planned)
+        ):
             raise FleetChanged
         if planned is not None and difference.undiscovered:
             raise DependencyUnavailable("discovery", f"it has not listed {', '.join(difference.undiscovered)} in time")
@@ -141,6 +162,8 @@ class FleetRequests:
         is_final = not (terms.validate_only or difference.undiscovered or difference.mistakes)
         await self._give_way()
         await self._write(difference, terms, validate_only=not is_final)
+        if terms.validate_only:
+            await self._check_seeds(difference)
         await _refuse_mistakes(terms, difference.mistakes)
         await self._give_way()
         return difference, await in_thread(describe_difference, difference, (planned or difference).undiscovered)
@@ -175,11 +198,7 @@ class FleetRequests:
             if update.notes and not validate_only:
                 self._records.idle(record)
         if refusals := await self._store.write_declarations(request, updates):
-            for refusal in refusals:
-                write, path = difference.items[refusal.item]
-                key = write.item.setting.name or ("" if refusal.field in ("alias", "policy") else refusal.field)
-                problem = f"its name {refusal.problem}" if refusal.field == "alias" else refusal.problem
-                difference.mistakes.append(((*path, key) if key else path, problem))
+            difference.add_refusals(refusals)
         elif not validate_only:
             state = self._state
             await _until(
@@ -209,6 +228,31 @@ class FleetRequests:
         if unread := policies[_MAX_READ_CLUSTERS:]:
             difference.warnings.append(
                 f"The new durability was not checked in {len(unread)} more clusters; `primacy status` shows the result"
+            )
+
+    async def _check_seeds(self, difference: Difference) -> None:
+        """Add the mistake that `_discover` would find for each new cluster, or a warning if that is not known."""
+        turns, untried = asyncio.Semaphore(_DISCOVERIES_AT_ONCE), list[str]()
+
+        async def check(key: str, seeds: Sequence[InstanceKey]) -> None:
+            problems = []
+            async with turns:
+                if len(difference.mistakes) >= MAX_MISTAKES:
+                    return
+                for seed in seeds[:_MAX_CHECKED_SEEDS]:
+                    problems.append(await self._check_seed(seed))
+                    if problems[-1] == "":
+                        return
+            if None in problems or len(problems) < len(seeds):
+                untried.append(key)
+            else:
+                difference.mistakes.append((("clusters", key, "seeds"), f"none can be read: {problems[0]}"))
+
+        await asyncio.gather(*(check(key, seeds) for key, seeds in difference.undiscovered.items()))
+        if untried:
+            difference.warnings.append(
+                f"The file is refused unless a seed responds in each of these clusters: {', '.join(sorted(untried))}."
+                f" A plan tries {_MAX_CHECKED_SEEDS} seeds of each, and for a viewer only those in allow_instances"
             )
 
     async def _discover(

@@ -14,6 +14,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.shared.registry.fleet_file import WeeklyTime, write_fleet_file
 from services.shared.registry.items import FLEET, Registry, Scope, expires
+from services.shared.registry.labels import parse_labels
 from services.shared.registry.policy import values_of
 from services.shared.runtime.clock import to_wall
 from services.shared.topology.convert import rule_from_proto
@@ -28,6 +29,8 @@ def values_in(item: Any) -> dict[str, Any]:
             return {name: value for name, value in values_of(item).items() if value is not None}
         case pb.ClusterName():
             return {"name": item.alias} | ({"domain": item.domain} if item.domain else {})
+        case pb.ClusterLabels():
+            return dict(parse_labels(item.labels))
         case pb.InstanceSite():
             return {"site": item.site}
         case pb.InstancePromotionRule():
@@ -132,6 +135,7 @@ class DeclaredFleet:
         return {
             "seeds": self.servers_of(cluster_id),
             "domain": values_in(self.registry.names.get(cluster_id)).get("domain"),
+            "labels": self.registry.labels_of(cluster_id),
             "drill": drill_of(self.records.get(cluster_id)),
             "standbys": self.standbys_of(cluster_id),
             "policy": _permanent_values(self.registry.policies.get(Scope(cluster_id))),

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import unicodedata
-from collections.abc import Callable, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import cached_property
 from typing import Any, Final
@@ -11,17 +12,18 @@ from uuid import NAMESPACE_URL, uuid5
 
 from primacy.advice.v1.impact_pb2 import ValueChange
 from primacy.consensus.v1 import registry_pb2 as pb
-from primacy.consensus.v1.state_pb2 import DeclaredItem
+from primacy.consensus.v1.state_pb2 import DeclaredItem, WriteDeclarationsResponse
 
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.planned_work import Drill
 from services.recovery.core.model.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.core.rules.decision.standby_declarations import declare_attached_standbys
 from services.recovery.jobs.fleet.declared import DeclaredFleet, digest, drill_of, values_in
+from services.recovery.jobs.fleet.overrides import list_overrides
 from services.shared.registry.fleet_file import ClusterTable, FleetFile, KeyPath, ServerTable, file_value, path_text
 from services.shared.registry.items import FLEET, Scope, expires, why_site_is_misspelt
 from services.shared.registry.policy import LossRule, stored_policy
-from services.shared.runtime.clock import from_wall, wall_now
+from services.shared.runtime.clock import from_wall, utc_now, wall_now
 from services.shared.topology.convert import rule_to_proto
 from services.shared.topology.instance import why_invalid_alias
 from services.shared.topology.key import InstanceKey, endpoint_in
@@ -41,10 +43,15 @@ class Difference:
         unpublished: The IDs of the clusters whose mistake would end if their primary were published.
         labelled: The names that need no write, because a label gives them; before a discovery they are changes.
         kept: Number of values that only `prune` would remove.
+        overrides: The sentence about each temporary order that overrides the file, by its part without a time.
     """
 
-    def __init__(self, fleet: DeclaredFleet, file: FleetFile, owner: str, *, prune: bool, force: bool) -> None:
+    def __init__(
+        self, fleet: DeclaredFleet, file: FleetFile, owner: str, *, prune: bool, force: bool, is_offline: bool = False
+    ) -> None:
+        """Compare. If it `is_offline`, the fleet is empty because it is not known, so any name may be monitored."""
         self.fleet, self._owner, self._prune, self._force = fleet, owner, prune, force
+        self._file, self._is_offline = file, is_offline
         self.items: list[tuple[DeclaredItem, KeyPath]] = []
         self.updates: dict[str, RecordUpdate] = {}
         self.changes: list[ValueChange] = []
@@ -54,6 +61,7 @@ class Difference:
         self.cluster_keys: dict[str, str] = {}
         self.undiscovered: dict[str, tuple[InstanceKey, ...]] = {}
         self._stand_ins: dict[InstanceKey, str] = {}
+        self._taken_names = set(fleet.names.values())
         self.unpublished, self.kept = set[str](), 0
         self._compare_settings(file.settings)
         self._compare_policy(("policy",), FLEET, file.policy.given())
@@ -61,8 +69,19 @@ class Difference:
         self._compare_servers(file)
         if not force:
             self._check_sites()
-        if self.changes and not file.model_fields_set and not force:  # As after `export > FILE` has failed.
+        removes_all = not file.model_fields_set and (self.changes or (is_offline and prune))
+        if removes_all and not force:  # As after `export > FILE` has failed.
             self.mistakes.append((("document",), "is empty, so everything would be removed; --force does that"))
+        replaced = {Scope.of(write.item.policy) for write, _ in self.items if write.item.HasField("policy")}
+        self.overrides = dict(sorted(list_overrides(fleet, replaced, utc_now())))
+
+    def add_refusals(self, refusals: Iterable[WriteDeclarationsResponse.Refusal]) -> None:
+        """Add the mistakes that consensus has found in `items`."""
+        for refusal in refusals:
+            write, path = self.items[refusal.item]
+            key = write.item.setting.name or ("" if refusal.field in ("alias", "policy", "labels") else refusal.field)
+            problem = f"its name {refusal.problem}" if refusal.field == "alias" else refusal.problem
+            self.mistakes.append(((*path, key) if key else path, problem))
 
     @property
     def listed(self) -> set[tuple[str, ...]]:
@@ -71,7 +90,9 @@ class Difference:
 
     @cached_property
     def etag(self) -> str:
-        return f"{self.fleet.etag}-{digest(sorted(self.listed))}"
+        """It covers the seeds of all clusters, because it must still match when a former leader has discovered some."""
+        seeds = sorted((_composed(key), sorted(set(table.seeds))) for key, table in self._file.clusters.items())
+        return f"{self.fleet.etag}-{digest((sorted(self.listed), seeds, list(self.overrides)))}"
 
     def _compare(self, path: KeyPath, before: Values, declared: Values, *, is_temporary: bool = False) -> Values | None:
         """Note the changes in the table at `path`, and return its resulting values; None = it stays as it is."""
@@ -136,6 +157,7 @@ class Difference:
         for cluster_id, key in (self.cluster_keys | absent).items():
             table, path = tables[key] if cluster_id in self.cluster_keys else ClusterTable(), ("clusters", key)
             self._compare_name(path, cluster_id, table)
+            self._compare_labels((*path, "labels"), cluster_id, table.labels)
             self._compare_policy((*path, "policy"), Scope(cluster_id), table.policy.given())
             self._compare_record(path, cluster_id, table)
         parts = {name: cluster_id for cluster_id, record in fleet.records.items() for name in record.subclusters}
@@ -156,13 +178,14 @@ class Difference:
         if cluster_ids:
             first_seeds = (next(str(seed) for seed in seeds if seeds[seed] == seed_id) for seed_id in cluster_ids)
             self.mistakes.append((path, f"are servers of different clusters: {' and '.join(sorted(first_seeds))}"))
-        elif not seeds:
+        elif not seeds and not self._is_offline:
             self.mistakes.append((path, "are required, because no monitored cluster has this name"))
         else:
             self.undiscovered[key] = tuple(seeds)
             stand_in = next((self._stand_ins[seed] for seed in seeds if seed in self._stand_ins), "")
-            self._stand_ins |= dict.fromkeys(seeds, stand_in or str(uuid5(NAMESPACE_URL, key)))
-            return self._stand_ins[min(seeds)]
+            stand_in = stand_in or str(uuid5(NAMESPACE_URL, key))
+            self._stand_ins |= dict.fromkeys(seeds, stand_in)
+            return stand_in
         return ""
 
     def _compare_name(self, path: KeyPath, cluster_id: str, table: ClusterTable) -> None:
@@ -182,6 +205,15 @@ class Difference:
         after = self._compare_item(path, stored, declared, build)
         if after is not None and former and former != after.get("name"):
             self.warnings.append(f"Applications, routers and roles that use the name {former} lose this cluster")
+
+    def _compare_labels(self, path: KeyPath, cluster_id: str, declared: Values) -> None:
+        def build(values: Values) -> pb.RegistryItem:
+            labels = sorted(f"{name}={value}" for name, value in values.items())
+            return pb.RegistryItem(cluster_labels=pb.ClusterLabels(cluster_id=cluster_id, labels=labels))
+
+        if any("=" in name for name in declared):  # It would be stored as another label.
+            self.mistakes.append((path, 'has a name with `=`; write a label as team = "payments"'))
+        self._compare_item(path, self.fleet.registry.labels.get(cluster_id), declared, build)
 
     def _free_names(self, parts: Mapping[str, str]) -> None:
         """Check the new names against those that stay; `parts` has the cluster ID of each standby, by name."""
@@ -211,7 +243,8 @@ class Difference:
             if self._prune:
                 problem = "is not in the file, but only `primacy cluster standby unset` detaches a standby's servers"
                 self.mistakes.append(((*path, "standbys", name), problem))
-        if (drill is None and not added) or path[1] in self.undiscovered:
+        are_names_free = self._reserve_standby_names(path, added)
+        if (drill is None and not added) or not are_names_free or path[1] in self.undiscovered:
             return
         if record is None:
             self.unpublished.add(cluster_id)
@@ -225,14 +258,20 @@ class Difference:
             update = replace(update, planned_work=replace(record.planned_work, drill=scheduled))
         self.updates[cluster_id] = update
 
+    def _reserve_standby_names(self, path: KeyPath, names: Iterable[str]) -> bool:
+        """Return whether new standbys may have these names; add a mistake otherwise."""
+        for name in names:
+            is_taken = not name.strip() or name == path[1] or name in self._taken_names
+            if problem := "is empty, or that of a cluster or a standby" if is_taken else why_invalid_alias(name):
+                self.mistakes.append(((*path, "standbys"), f"the name {name!r} {problem}"))
+                return False
+            self._taken_names.add(name)
+        return True
+
     def _add_standbys(
         self, path: KeyPath, record: ClusterRecord, standbys: Mapping[str, tuple[InstanceKey, ...]]
     ) -> RecordUpdate:
         try:
-            for name in standbys:
-                is_taken = not name.strip() or name in (path[1], *self.fleet.names.values())
-                if problem := "is empty, or that of a cluster" if is_taken else why_invalid_alias(name):
-                    raise DeclarationRefused(f"the name {name!r} {problem}")
             return declare_attached_standbys(record, path[1], self.fleet.snapshot, standbys)
         except DeclarationRefused as refusal:
             self.mistakes.append(((*path, "standbys"), str(refusal)))
@@ -252,11 +291,19 @@ class Difference:
             path = ("servers", keys.get(server, str(server)))
             self._compare_server(path, server, table)
             is_written = any(not write.remove for write, _ in self.items[count:])
-            if not is_written or server in self.fleet.snapshot.instances or table.force or self._force:
+            if (
+                not is_written
+                or server in self.fleet.snapshot.instances
+                or table.force
+                or self._force
+                or self._is_offline
+            ):
                 continue
             if known := self.fleet.snapshot.at(server):
                 self.mistakes.append((path, f"is monitored as {known.key}: use that name"))
-            elif server not in seeds and not self.undiscovered:  # Discovery may still find it.
+            elif server not in seeds and self.undiscovered:
+                self.warnings.append(f"The file is refused unless {server} is found in one of its new clusters")
+            elif server not in seeds:
                 self.mistakes.append((path, "is not monitored: correct its name, or add `force = true`"))
 
     def _compare_server(self, path: KeyPath, server: InstanceKey, table: ServerTable) -> None:
@@ -276,8 +323,10 @@ class Difference:
         sites = {site.instance: site.site for site in self.fleet.registry.sites.values()}
         for write, _ in writes:
             sites[write.item.instance_site.instance] = "" if write.remove else write.item.instance_site.site
-        names = set(sites.values())
-        problems = {name: why_site_is_misspelt(name, names) for name in names}
+        spellings = defaultdict[str, set[str]](set)
+        for name in sites.values():
+            spellings[name.casefold()].add(name)
+        problems = {name: why_site_is_misspelt(name, names) for names in spellings.values() for name in names}
         for write, path in writes:
             if problem := problems[sites[write.item.instance_site.instance]]:
                 self.mistakes.append(((*path, "site"), problem))

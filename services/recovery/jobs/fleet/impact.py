@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from primacy.advice.v1.impact_pb2 import Impact
+from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.jobs.fleet.difference import Difference
+from services.recovery.jobs.fleet.overrides import describe_server_orders
 from services.shared.narration.impact import PROTECTION, give_up
 from services.shared.narration.policies import describe_policy_change
 from services.shared.registry.fleet_file import path_text
+from services.shared.registry.home import list_servers_at_home
 from services.shared.registry.items import FLEET, RECOVERIES, Registry, Scope
 from services.shared.registry.policy import Policy, effective_policy
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.config.patterns import matches_host
 from services.shared.topology.key import InstanceKey
 
 
@@ -22,6 +28,9 @@ def describe_difference(difference: Difference, undiscovered: Mapping[str, Seque
     actions = [f"change {_counted(len(difference.changes), 'value')}"] if difference.changes else []
     actions += [f"discover {_counted(len(undiscovered), 'cluster')}"] if undiscovered else []
     headline = " and ".join(actions).capitalize() or "The fleet is as the file declares it"
+    if difference.overrides and not actions:
+        orders = _counted(len(difference.overrides), "temporary order")
+        headline = f"The file changes nothing, but is overridden by {orders}"
     impact = Impact(headline=headline, changes_nothing=not actions, warnings=difference.warnings)
     for key, seeds in undiscovered.items():
         impact.value_changes.add(
@@ -34,11 +43,50 @@ def describe_difference(difference: Difference, undiscovered: Mapping[str, Seque
         of_policy = describe_policy_change(before, after, scope, keys.get(scope.cluster_id) or str(scope))
         impact.gives_up.extend(of_policy.gives_up)
         impact.warnings.extend(warning for warning in of_policy.warnings if warning not in impact.warnings)
+    impact.warnings.extend(_list_excluded_servers(difference, after, scopes))
+    impact.warnings.extend(_list_distant_homes(difference, after))
+    impact.warnings.extend(describe_server_orders(difference.fleet, utc_now()))
     if any(change.name == RECOVERIES and change.after == "off" for change in difference.changes):
         give_up(impact, PROTECTION, RECOVERIES, "No cluster is recovered automatically any more")
     if difference.kept:
         impact.warnings.append(f"Not in the file, and removed only by --prune: {_counted(difference.kept, 'value')}")
     return impact
+
+
+def _list_excluded_servers(difference: Difference, after: Registry, scopes: Sequence[Scope]) -> Iterator[str]:
+    """Yield the monitored servers and the seeds that each new pattern of `promotion_ignore_hosts` matches."""
+    if all(change.name != "promotion_ignore_hosts" for change in difference.changes):
+        return
+    fleet, servers = difference.fleet, defaultdict[Scope | None, list[InstanceKey]](list)
+    keys = fleet.keys | difference.cluster_keys
+    for cluster_id, key in keys.items():
+        source = effective_policy(after, cluster_id).scope_of("promotion_ignore_hosts")
+        servers[source] += difference.undiscovered.get(key) or fleet.servers_of(cluster_id)
+    for scope in scopes:
+        old, new = (registry.policies.get(scope, pb.Policy()) for registry in (fleet.registry, after))
+        if new.promotion_ignore_hosts != old.promotion_ignore_hosts:
+            for pattern in new.promotion_ignore_hosts:
+                matched = ", ".join(str(server) for server in sorted(servers[scope]) if matches_host(pattern, server))
+                effect = f"excludes {matched}" if matched else "matches no known server"
+                yield f"In {keys.get(scope.cluster_id, scope)}, {pattern} {effect}"
+
+
+def _list_distant_homes(difference: Difference, after: Registry) -> Iterator[str]:
+    """Yield a warning for each cluster that gets a home without a server, or away from its primary."""
+    if all(change.name != "home" for change in difference.changes):
+        return
+    fleet = difference.fleet
+    changed_sites = {write.item.instance_site.site.casefold() for write, _ in difference.items}  # Not applied yet.
+    for cluster_id, record in sorted(fleet.records.items()):
+        home = effective_policy(after, cluster_id).home
+        if not home or home == effective_policy(fleet.registry, cluster_id).home or home.casefold() in changed_sites:
+            continue
+        key = difference.cluster_keys.get(cluster_id, fleet.keys[cluster_id])
+        at_home = list_servers_at_home(home, cluster_id, fleet.snapshot)
+        if not at_home:
+            yield f"The home {home} has no effect on {key}: it is neither one of its servers nor the site of one"
+        elif fleet.snapshot.known_as(record.endpoint) not in at_home:
+            yield f"The primary of {key} is not at its home {home}; it returns by itself only after a failover"
 
 
 def list_new_durabilities(difference: Difference) -> list[tuple[str, Policy]]:

@@ -22,6 +22,8 @@ OBSERVATIONS_FILE: Final = "observations.pb"
 JOINED_FILE: Final = "tls/joined.binpb"
 """In the data directory of a node that has joined: the `TrustState` of that moment. It applies until the node's log has
 reached it, because an empty log, and the past that it replays, would admit nodes that were removed."""
+MAX_FLEET_FILE: Final = 2 << 20
+"""The size limit of a fleet file, in bytes."""
 EXIT_CONFIG: Final = 78
 """Exit code of a process with invalid settings (sysexits.h, EX_CONFIG)."""
 ALL_SERVICES: Final = "PRIMACY_ALL_"

@@ -20,6 +20,7 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from services.shared.runtime.clock import monotonic_s, wall_now
+from services.shared.runtime.config.values import MAX_FLEET_FILE
 from services.shared.runtime.errors import DomainError, InvalidField, TooManyStreams
 from services.shared.runtime.logs import log_with
 from services.shared.runtime.rpc.connections import Connections
@@ -36,6 +37,12 @@ log = logging.getLogger(__name__)
 
 MAX_REQUEST: Final = {Role.AGENT: 32 << 10, Role.VIEWER: 32 << 10, Role.OPERATOR: 512 << 10, Role.ADMIN: 512 << 10}
 """Maximum size in bytes; for nodes that of the server. The longest request of an operator lists 10,000 servers."""
+MAX_FLEET_REQUEST: Final = MAX_FLEET_FILE + (32 << 10)
+"""Replaces `MAX_REQUEST` for a request with a fleet file."""
+_WITH_FLEET_FILE: Final = (
+    "/primacy.recovery.v1.FleetService/PlanFleet",
+    "/primacy.recovery.v1.FleetService/ApplyFleet",
+)
 MAX_RUNNING: Final = 4
 """Maximum number of calls of one viewer that run at the same time; further calls wait."""
 MAX_OPEN: Final = 128
@@ -236,7 +243,7 @@ class CallLimits(HandlerInterceptor):
         async def single(request: Any, context: Any) -> Any:
             caller = current_caller()
             await self.admit(caller)
-            return await behaviour(_decoded(request, decode, caller), context)
+            return await behaviour(_decoded(request, decode, caller, method), context)
 
         async def streaming(request: Any, context: Any) -> AsyncIterator[Any]:
             caller = current_caller()
@@ -284,9 +291,9 @@ class CallLimits(HandlerInterceptor):
             self._turns.pop(name, None)
 
 
-def _decoded(data: bytes, decode: Callable[[bytes], Any] | None, caller: Caller) -> Any:
+def _decoded(data: bytes, decode: Callable[[bytes], Any] | None, caller: Caller, method: str = "") -> Any:
     """Return a request; the log lines of its call name the recovery that it is about."""
-    longest = MAX_REQUEST.get(caller.role)
+    longest = MAX_FLEET_REQUEST if method in _WITH_FLEET_FILE else MAX_REQUEST.get(caller.role)
     if longest is not None and len(data) > longest:
         problem = f"has {len(data)} bytes; the role {caller.role.name.lower()} may send {longest}"
         raise InvalidField("request", problem)

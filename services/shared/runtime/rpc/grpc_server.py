@@ -26,7 +26,7 @@ from services.shared.runtime.rpc.authorization import (
     NotPublic,
     RoleMissing,
 )
-from services.shared.runtime.rpc.call_limits import Arrivals, CallLimits, TooManyCalls
+from services.shared.runtime.rpc.call_limits import MAX_FLEET_REQUEST, Arrivals, CallLimits, TooManyCalls
 from services.shared.runtime.rpc.contract import public_method_descriptors
 from services.shared.runtime.rpc.grpc_client import SERVER_PINGS, read_tls_files
 from services.shared.runtime.rpc.interceptors import HandlerInterceptor, behaviour_name
@@ -56,9 +56,8 @@ log = logging.getLogger(__name__)
 
 _MAX_ANSWER: Final = 64 << 20
 """A snapshot of a fleet is one message: 1 KB per instance, more with long GTID sets."""
-_MAX_REQUEST: Final = 2 << 20
-"""The largest request is a command of consensus with 1 MiB of data. Each call takes several times its size in
-memory."""
+_MAX_REQUEST: Final = MAX_FLEET_REQUEST
+"""No other request is as large: a command of consensus has 1 MiB. Each call takes several times its size in memory."""
 _MAX_OF_CONNECTION: Final = 8_192
 STOP_GRACE_S: Final = 5.0
 _REFUSALS: Final[ErrorTable] = {

@@ -58,7 +58,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "grpc.reflection.v1alpha.ServerReflection": {_V: "ServerReflectionInfo"},
     "primacy.discovery.v1.DiscoveryService": {
         _V: "GetInstance ListInstances GetCluster ListClusters Resolve ListHistory Inspect "
-        "GetDiscoveryStatus GetTopology WatchTopology ListNames",
+        "GetDiscoveryStatus GetTopology WatchTopology ListNames CheckSeed",
         _O: "Discover DiscoverMany Refresh Forget AcknowledgeSetback ClearNames",
     },
     "primacy.analysis.v1.AnalysisService": {
@@ -79,7 +79,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _O: "Drain Undrain Roll CancelRoll RetireServer SetDrill Verify",
         _A: "AddServer",
     },
-    "primacy.recovery.v1.FleetService": {_V: "ExportFleet", _A: "ApplyFleet"},
+    "primacy.recovery.v1.FleetService": {_V: "ExportFleet PlanFleet", _A: "ApplyFleet"},
     "primacy.recovery.v1.HealthService": {
         _V: "GetHealth WatchHealth Advise",
         _O: "ForgetRouter",

@@ -136,3 +136,14 @@ def test_each_invalid_item_is_named(script) -> None:
         {"instance_site": pb.InstanceSite(instance="db1:3306", site="east")},
         {"policy": pb.Policy(fleet=True, min_observers=9)},
     ) == [(0, "name"), (2, "min_observers")]
+
+
+def test_labels_and_homes_wait_for_the_end_of_an_upgrade(script) -> None:
+    items = (
+        {"policy": pb.Policy(cluster_id=MAIL, mode="MODE_ADVISE")},
+        {"policy": pb.Policy(cluster_id=SHOP, home="east")},
+        {"cluster_labels": pb.ClusterLabels(cluster_id=SHOP, labels=["team=payments"])},
+    )
+    assert refusals(script, *items) == [(1, ""), (2, "")]
+    script.apply(RaiseGroupVersion(5))
+    assert refusals(script, *items) == []

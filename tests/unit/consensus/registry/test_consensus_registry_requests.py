@@ -31,7 +31,7 @@ def test_every_kind_has_three_methods_and_a_message() -> None:
     of_nodes = [(kind, False, False) for kind in in_state_service]
     assert sorted(forms + of_nodes) == sorted(
         (kind, *form)
-        for kind in KINDS.keys() - TRUST_KINDS  # Those have `AccessService`.
+        for kind in KINDS.keys() - TRUST_KINDS - {"cluster_labels"}  # Those have `AccessService` and `FleetService`.
         for form in ((False, False), (False, True), (True, False))
     )
 

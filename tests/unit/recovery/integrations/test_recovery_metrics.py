@@ -99,3 +99,15 @@ def test_only_a_degraded_cluster_has_a_time_of_degradation() -> None:
     ((labels, age_s),) = re.findall(r"primacy_recovery_degraded_seconds\{(.*)\} (.*)", metrics.text().decode())
     assert 'cluster="shop"' in labels
     assert timedelta(seconds=float(age_s)).days == 2
+
+
+def test_labels_of_clusters_can_be_joined() -> None:
+    labels = {"shop": {"team": 'pay"ments', "cost-center": "7"}, "blog": {"tier": "2"}, "other": {}}
+    metrics, clusters = Metrics(), [ClusterHealth(name=name, labels=own) for name, own in labels.items()]
+    add_health_gauges(metrics.meter("recovery"), NodeState(), FleetHealth, lambda: clusters)
+
+    series = re.findall(r"primacy_recovery_cluster_labels\{(.*)\} 1.0", metrics.text().decode())
+    assert sorted(re.sub(r',\w+=""', "", text) for text in series) == [
+        'cluster="blog",label_tier="2"',
+        r'cluster="shop",label_cost_center="7",label_team="pay\"ments"',
+    ]

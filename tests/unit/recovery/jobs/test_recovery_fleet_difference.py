@@ -214,3 +214,42 @@ def test_the_etag_of_a_plan_outlasts_the_discovery_of_its_clusters(label) -> Non
     assert compare(before, document).undiscovered
     assert compare(before, document).etag == compare(fleet, document).etag
     assert compare(before, document.replace("mail", "post")).etag != compare(fleet, document).etag
+
+
+def test_labels_are_merged_pruned_and_exported() -> None:
+    def export_labels(fleet):
+        return tomllib.loads(fleet.export())["clusters"]["m:3306"].get("labels")
+
+    fleet = applied(new_fleet(), '[clusters."m:3306"]\nlabels = { team = "a=b", tier = 1 }')
+    assert export_labels(fleet) == {"team": "a=b", "tier": "1"}
+    assert export_labels(applied(fleet, '[clusters."m:3306"]\nlabels.tier = 2')) == {"team": "a=b", "tier": "2"}
+    assert export_labels(applied(fleet, '[clusters."m:3306"]', prune=True)) is None
+    assert not compare(fleet, fleet.export(), prune=True).changes
+
+
+def test_etag_covers_the_seeds_of_a_new_cluster() -> None:
+    etags = [compare(new_fleet(), f"[clusters.new]\nseeds = '{seeds}'").etag for seeds in ("n1,n2", "n2,n1", "n1,n3")]
+    assert etags[0] == etags[1] != etags[2]
+
+
+def test_temporary_policy_overrides_a_file_that_does_not_replace_it() -> None:
+    policy = pb.Policy(cluster_id=OTHER, mode="MODE_OBSERVE", expire_time={"seconds": 2**32})
+    fleet = new_fleet(pb.RegistryItem(policy=policy))
+    difference = compare(fleet, '[clusters."m:3306"]', prune=True)
+    assert list(difference.overrides) == ["m:3306 has the temporary policy mode = observe"]
+    assert "overridden" in describe_difference(difference, {}).headline
+    assert not compare(fleet, '[clusters."m:3306"]\npolicy.mode = "act"').overrides
+
+
+@pytest.mark.parametrize(
+    ("policy", "warning"),
+    [
+        ('promotion_ignore_hosts = "[ax]*:3306"', "excludes a:3306"),
+        ('promotion_ignore_hosts = "backup-*"', "backup-* matches no known server"),
+        ('home = "esat"', "has no effect"),
+        ('home = "A"', "is not at its home"),
+    ],
+)
+def test_plan_shows_which_servers_a_pattern_or_a_home_means(policy, warning) -> None:
+    difference = compare(new_fleet(), f'[clusters."p:3306".policy]\n{policy}')
+    assert warning in " ".join(describe_difference(difference, {}).warnings)

@@ -216,6 +216,16 @@ def test_targets_choose_by_severity_and_cluster() -> None:
     assert shop.name == "slack"
 
 
+def test_target_chooses_by_the_labels_of_the_cluster() -> None:
+    target, told = Target.parse("label=team=payments json://a"), message(FAILOVER)
+    assert [target.wants(told, labels) for labels in ({"team": "payments"}, {"team": "mail"}, {})] == [
+        True,
+        False,
+        False,
+    ]
+    assert target.wants(replace(told, cluster=""), {})
+
+
 @pytest.mark.parametrize("line", ["secret", "severity=high slack://secret", "shop slack://secret"])
 def test_error_in_a_target_has_no_secret(line: str) -> None:
     with pytest.raises(ValueError, match="URL") as raised:
