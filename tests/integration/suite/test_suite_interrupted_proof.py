@@ -206,6 +206,28 @@ async def test_restored_group_promotes_no_replica_by_an_earlier_reading(
         assert not await writer.lost_ids(replica)
 
 
+async def test_restored_group_keeps_writes_closed(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with pair_of(lab, tmp_path, flavor) as pair:
+        (primary, _), node = pair.fleet, pair.suite.node(1)
+        backup = NodeBackup(node, tmp_path)
+        await pair.operator.run("server read-only {p} on --reason moved")
+        await backup.take()
+        node.kill()
+        await backup.restore()
+        node.start()
+        await pair.suite.leader(within=60)
+        await pair.operator.run("setting set recoveries on --reason restored")
+
+        async def is_closed() -> bool:
+            return (await pair.health()).story.now.startswith("writes are disabled by")
+
+        await pair.until(is_closed)
+        assert not await is_writable(primary)
+        await pair.operator.run("server read-only {p} off")
+        await pair.until(pair.is_in_sync)
+        assert await is_writable(primary)
+
+
 async def test_primary_stays_if_its_replica_notices_its_return_first(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with pair_of(lab, tmp_path, flavor, STRICT, behind_proxies=True) as pair:
         (primary, replica), processes = pair.fleet, pair.suite.node(1).processes

@@ -80,11 +80,13 @@ class SlowFirstPublications(FakeConsensus):
         primary: ClusterRecord,
         recovery_id: str,
         notes: Sequence[MemberRecord] = (),
+        *,
+        ends_closure: bool = False,
     ) -> ClusterRecord:
         if not recovery_id:
             self.first_count += 1
             await self.is_open.wait()
-        return await super().publish(request_id, fencing_token, primary, recovery_id, notes)
+        return await super().publish(request_id, fencing_token, primary, recovery_id, notes, ends_closure=ends_closure)
 
 
 @pytest.mark.parametrize("is_published", [True, False])
