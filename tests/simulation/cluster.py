@@ -57,7 +57,7 @@ class Write:
             server.origin,
             frozenset(world.sites[holder.host] for holder in holders),
             is_routed,
-            server.is_shutting_down and server.release.shutdown_acknowledges,
+            server.is_shutting_down,
             server.origin is Origin.START and server.process_id > 1,
             server.variables.read_only,
         )

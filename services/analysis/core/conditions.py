@@ -43,6 +43,7 @@ _NEVER_ACCEPTED: Final = frozenset(
     {
         FindingKind.TRANSACTIONS_LOST,
         FindingKind.PRIMARY_SET_BACK,
+        FindingKind.UNLOGGED_WRITES,
         FindingKind.SEVERAL_PRIMARIES,
         FindingKind.UNPUBLISHED_WRITER,
     }

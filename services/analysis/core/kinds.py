@@ -147,6 +147,7 @@ NOTICES: Final[Mapping[FindingKind, str]] = {
     _K.NO_WRITABLE_PRIMARY: "no server accepts writes",
     _K.TRANSACTIONS_LOST: "the primary lacks transactions whose commit may have been confirmed to a client",
     _K.PRIMARY_SET_BACK: "the binary log position of a primary went backwards",
+    _K.UNLOGGED_WRITES: "a primary commits writes that are not in its binary log",
     _K.SEVERAL_PRIMARIES: "several servers accept writes",
     _K.UNPUBLISHED_WRITER: "a server other than the one that primacy announces as primary accepts writes",
     _K.SERVER_DOWN: "a server does not respond",

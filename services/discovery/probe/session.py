@@ -426,6 +426,9 @@ class Session:
             seen = self._with_state_at_start(connection, seen)
         if deep:
             seen = altered(seen, has_tls=connection.is_encrypted if self._settings.tls else None)
+        if deep:  # Another error, such as a timeout behind waiting commits, does not last.
+            gap = self._gaps.get("binary_log")
+            seen = altered(seen, has_unread_log=gap is not None and error_kind(gap.error_number) is PrivilegeMissing)
         if fresh:
             self._log_gaps.begin_after_restart(self._last, seen)
         if self._log_gaps.is_searching:

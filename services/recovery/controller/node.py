@@ -167,6 +167,7 @@ class RecoveryNode:
             state.previous_readings,
             group_version=state.registry.group_version,
             stall_times=state.stall_times,
+            missed_ends=state.missed_ends,
             commit_stalls=state.commit_stalls,
             restored=state.restored.get(cluster_id),
             option_files=state.option_files,

@@ -37,6 +37,7 @@ from services.recovery.core.procedures.safety.actual_loss import with_actual_los
 from services.recovery.core.procedures.safety.degradation import compute_stall_time
 from services.recovery.core.procedures.safety.loss_bounds import choose_previous_reading
 from services.recovery.core.procedures.safety.other_groups import OtherGroup
+from services.recovery.core.procedures.safety.shutdown import has_missed_end
 from services.recovery.core.rules.decision.attempts import MATCH_ALL, RecoveryFilter
 from services.shared.group.record import Pause
 from services.shared.registry.items import DISCOVERING_POOL, Registry, Scope, holds_at
@@ -80,6 +81,8 @@ class NodeState:
         conditions: What analysis reports about each cluster, by ID.
         problem_times: Until when these conditions last showed a problem, or were not known.
         synced: Names of the parts that were received at least once.
+        missed_ends: The replicas that did not receive until a failed MariaDB source ended, each with the time of the
+            last successful probe of that source.
         stall_times: Since when each source under strict durability has lacked semi-synchronous acknowledgements.
     """
 
@@ -119,6 +122,7 @@ class NodeState:
     changed_times: dict[InstanceKey, datetime] = field(default_factory=dict)
     previous_readings: dict[InstanceKey, Instance] = field(default_factory=dict)
     stall_times: dict[InstanceKey, datetime] = field(default_factory=dict)
+    missed_ends: dict[InstanceKey, datetime] = field(default_factory=dict)
     commit_stalls: dict[InstanceKey, CommitStalls] = field(default_factory=dict)
     """By strict primary, what this node has seen of its commits as the leader."""
     recovery_events: Counter[str] = field(default_factory=Counter)
@@ -332,9 +336,21 @@ class NodeState:
         for key in removed:
             self.previous_readings.pop(key, None)
             self.stall_times.pop(key, None)
+            self.missed_ends.pop(key, None)
         with self._topology_lock:
             self._topology.change(changed, removed, revision=revision)
             self._topology.change_clusters(clusters, removed_clusters)
+        self._note_missed_ends(changed)
+
+    def _note_missed_ends(self, stored: Iterable[Instance]) -> None:
+        """Remember which of the just probed replicas did not receive until their source ended."""
+        for replica in stored:
+            if replica.traits.reports_shutdown or not replica.semi_sync.replica_enabled:
+                continue
+            for source in filter(None, map(self._topology.instance, replica.sources)):
+                alive_time = source.reading.last_seen_time
+                if alive_time is not None and source.reading.has_failed and has_missed_end(replica, source):
+                    self.missed_ends[replica.key] = alive_time
 
     def _note_stalls(self, newer: Iterable[Instance]) -> None:
         """Update since when each of the just probed servers has lacked semi-sync acknowledgements.
@@ -372,6 +388,7 @@ class NodeState:
         self._note_stalls(changed)
         with self._topology_lock:
             self._topology.renew(changed)
+        self._note_missed_ends(changed)
         self.renewals.update(server.cluster_id for server in changed)
         return changed
 

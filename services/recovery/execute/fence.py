@@ -104,8 +104,9 @@ def _with_history(work: AnyWork, fenced: FenceResult) -> FenceResult:
     fenced = replace(fenced, was_waiting=bool(fenced.was_waiting or is_waiting))
     if fenced.wrote is not False:
         return fenced
-    was_shut_down = None if session.dialect.mariadb else session.was_shut_down(server)
-    return replace(fenced, was_shut_down=was_shut_down, wrote_between_starts=_has_written_between_starts(work))
+    return replace(
+        fenced, was_shut_down=session.was_shut_down(server), wrote_between_starts=_has_written_between_starts(work)
+    )
 
 
 def _has_written_between_starts(work: AnyWork) -> bool | None:

@@ -620,7 +620,7 @@ class Session(ABC):
 
     @abstractmethod
     def was_shut_down(self, server: Instance) -> bool | None:
-        """MySQL: return whether it was shut down normally after its last own transaction; None = not known."""
+        """Return whether it was shut down normally after its last own transaction; None = not known."""
 
     @abstractmethod
     def end_of_log(self) -> BinlogPosition | None:

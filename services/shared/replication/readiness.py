@@ -352,4 +352,6 @@ def why_without_log(replica: Instance) -> str:
     """Return why the binary log of a replica lacks the transactions that it has applied; empty if it has them."""
     if not replica.has_binary_log:
         return "its binary log is off"
+    if replica.has_closed_log:
+        return "an error has closed its binary log until its restart"
     return "" if replica.logs_what_it_replicates else "its log_replica_updates is off"

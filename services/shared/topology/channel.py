@@ -364,6 +364,11 @@ class ReplicationChannel(Value, frozen=True):
         return self.used_up_attempts or (self.retry_period is not None and self.retry_period < SHORTEST_RETRY_PERIOD)
 
     @property
+    def has_network_error(self) -> bool:
+        """Whether its connection, or its last attempt to connect, has failed in the network."""
+        return self.io_errno in NETWORK_ERRORS
+
+    @property
     def has_account_error(self) -> bool:
         """Whether the source refused its last login for good. The error remains when the IO thread is stopped."""
         return self.io_errno in ACCOUNT_ERRORS

@@ -28,6 +28,7 @@ class Cause(enum.Enum):
     DIFFERENT_ROWS = "a verification has found tables that differ from the primary's"
     UNFLUSHED_BACKLOG = "it has restarted while it applied a backlog without a flush at each commit"
     MATCHED_POSITION = "its position was found by commit times, and its rows have not been compared since"
+    UNLOGGED = "a primary has committed writes while its binary log was off"
     UNKNOWN = "a later version of primacy has recorded that"
 
 
@@ -74,6 +75,7 @@ HANDLING: Final[Mapping[Cause, Handling]] = {
     Cause.DIFFERENT_ROWS:   Handling(True,  Use.LAST,  Use.LAST),
     Cause.UNFLUSHED_BACKLOG: Handling(True, Use.LAST,  Use.LAST),
     Cause.MATCHED_POSITION: Handling(True,  Use.LAST,  Use.LAST),
+    Cause.UNLOGGED:         Handling(True,  Use.LAST,  Use.LAST),
     Cause.UNKNOWN:          Handling(True,  Use.LAST,  Use.NEVER),
 }  # fmt: skip
 _WITHOUT_DRIFT: Final = Handling(True, Use.FREELY, Use.FREELY, hides_loss=False, needs_backup=False, is_alarm=False)

@@ -53,6 +53,7 @@ class FindingKind(enum.Enum):
     NO_WRITABLE_PRIMARY = "NoWritablePrimary"
     TRANSACTIONS_LOST = "TransactionsLost"
     PRIMARY_SET_BACK = "PrimarySetBack"
+    UNLOGGED_WRITES = "UnloggedWrites"
     SEVERAL_PRIMARIES = "SeveralPrimaries"
     UNPUBLISHED_WRITER = "UnpublishedWriter"
     SERVER_DOWN = "ServerDown"

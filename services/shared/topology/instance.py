@@ -204,6 +204,8 @@ class Instance(Value, frozen=True):
     upstreams: tuple[ReplicationChannel, ...] = ()
     """Its channels from outside its cluster. They are no edges of the replication graph, so `channels` omits them."""
     has_complete_log: bool = False
+    has_closed_log: bool = False
+    has_unread_log: bool = False
     state_before_writes: str | None = None
     role: Role | None = None
     """Its role in the record of its cluster; None = there is no record, or it is not a member. Set by discovery."""
@@ -280,6 +282,7 @@ class Instance(Value, frozen=True):
             or self.moved
             or self.resolves_elsewhere
             or self.commit_wait
+            or self.has_closed_log
             or self.has_broken_replication
             or (self.group and self.group.state is not GroupMemberState.ONLINE)
         )
@@ -569,7 +572,7 @@ class Instance(Value, frozen=True):
     @property
     def logs_what_it_replicates(self) -> bool:
         """Whether replicated transactions are known to reach its binary log, so that it can pass them on."""
-        return bool(self.log_bin and self.log_replica_updates)
+        return bool(self.log_bin and self.log_replica_updates) and not self.has_closed_log
 
     @property
     def omits_replicated_from_log(self) -> bool:

@@ -44,9 +44,9 @@ class Traits:
     counts_waiting_commits: bool = False
     """Its GTID position includes commits that still wait for an acknowledgement."""
     completes_killed_commits: bool = False
-    """`KILL`, and so a fence, completes a commit that waits for an acknowledgement."""
-    acknowledges_at_shutdown: bool = False
-    """A normal shutdown reports waiting commits to their clients as successful."""
+    """A plain `KILL`, and any fence by SQL, completes a commit that waits for an acknowledgement."""
+    reports_shutdown: bool = False
+    """It ends its sessions with an error at a normal shutdown, which therefore does not look like a crash."""
     serves_replica_ahead: bool = False
     """As a source, it accepts a replica that is ahead, and skips the transactions that the replica has."""
     stalls_before_until: bool = False
@@ -74,7 +74,7 @@ TRAITS: Final[dict[Flavor | None, Traits]] = {
         needs_performance_schema=True,
         has_gtid_sets=True,
         has_gtid_mode=True,
-        acknowledges_at_shutdown=True,
+        reports_shutdown=True,
         serves_replica_ahead=True,
     ),
     Flavor.MARIADB: Traits(

@@ -415,6 +415,9 @@ class Liveness:
         acknowledgers = standing.acknowledgers.items()
         if failed.shutdown_s and not any(replica.channel.idle_s > failed.shutdown_s for replica, _ in acknowledgers):
             return False  # The shutdown has acknowledged its waiting commits.
+        is_refusing = not failed.running and truth.world.is_open(truth.leader.host, failed.host)
+        if failed.release.mariadb and is_refusing and failed.has_ended_alone:
+            return False  # A crash looks like such a shutdown there.
         are_intact = all(
             replica.process_id == process and not self._is_held_up(replica) for replica, process in acknowledgers
         )

@@ -20,8 +20,8 @@ class Release:
             `test_shows_waiting_commits`.
         kill_ends_wait: A plain `KILL`, which primacy never sends, ends a wait for an acknowledgement. See
             `test_kill_ends_wait`.
-        shutdown_acknowledges: A normal shutdown reports success to the clients of waiting commits. See
-            `test_shutdown_acknowledges`.
+        shutdown_acknowledges: A normal shutdown reports success to the clients of all waiting commits; otherwise to all
+            of a commit group but one. See `test_shutdown_acknowledges`.
         falls_back_at_once: If it is not to wait without replicas, it reports a fallback as soon as it lacks them. See
             `test_falls_back_at_once`.
         keeps_relay_log: The relay log survives a restart, and a start of both threads. See `test_keeps_relay_log`.

@@ -106,6 +106,7 @@ class Server:
         domain: MariaDB's `gtid_domain_id`.
         has_account: It has the account of the applications.
         has_valid_certificate: Applications verify it; channels do not.
+        has_ended_alone: No semi-sync replica was connected when its last process ended.
         has_lost_data: A fault has taken transactions from it.
         is_gone: A fault that never ends has hit it, and nothing starts it again.
         must_stay_stopped: A person or an error about data has stopped its replication, which has not started since.
@@ -151,6 +152,7 @@ class Server:
     hung: bool = False
     is_behind_forwarder: bool = False
     is_shutting_down: bool = False
+    has_ended_alone: bool = False
     has_lost_data: bool = False
     is_clone_killed: bool = False
     is_gone: bool = False
@@ -227,6 +229,9 @@ class Server:
 
     def kill(self) -> None:
         """End the process at once."""
+        if self.running:
+            served = (dump for dump in self.dumps if dump.acknowledges and dump.session.is_open)
+            self.has_ended_alone = not any(self.world.is_open(self.host, dump.host) for dump in served)
         self.running = self.hung = self.is_shutting_down = False
         for task in self._tasks:
             task.cancel()
@@ -241,6 +246,11 @@ class Server:
         self.is_shutting_down = True
         if self.release.shutdown_acknowledges:
             self.variables.source_enabled = False
+            self.world.changed()
+        elif waiting := [session for session in self.sessions if session.waits_for_replica]:
+            # The worst case: they are one commit group, and the session that waits for it is killed first.
+            waiting[0].kill()
+            self.waiting_commits.clear()
             self.world.changed()
         await asyncio.sleep(0.01)
         if self.running and self.is_shutting_down:

@@ -48,6 +48,9 @@ _CHECKED: Final[Mapping[FindingKind, Problem]] = {
     _N.PRIMARY_SET_BACK: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.set_back_primaries).breaks(
         "the promoted replica may have different data"
     ),
+    _N.UNLOGGED_WRITES: Problem(
+        severity=Severity.CRITICAL, contradicts=Claim.DURABLE, check=losses.unlogged_writes
+    ).breaks("the promoted replica would lack those writes"),
     _N.SEVERAL_PRIMARIES: replace(_DAMAGE, contradicts=Claim.WRITABLE, check=outages.several_primaries).breaks(
         "primacy cannot tell which server to replace"
     ),

@@ -15,6 +15,7 @@ from typing import Final
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
 from services.shared.advice.advice import NO_ADVICE, Advice, StartServer, by_hand
+from services.shared.advice.binary_log import advise_unlogged
 from services.shared.mysql.extra_transactions import Has, Unknown, newest_by_server, written_as_replica
 from services.shared.topology.drift import drift_text, handling_of
 from services.shared.topology.gtid import (
@@ -26,6 +27,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
+from services.shared.topology.unlogged import why_log_is_off, why_unlogged
 
 _MAX_GTID_TEXT: Final = 200
 """Maximum length of a GTID set in a sentence; the finding contains the full set."""
@@ -181,6 +183,15 @@ def set_back_primaries(view: ClusterView) -> Iterator[Seen]:
             "which would mix the two histories"
         )
         yield Seen(server.key, text, compare if may_differ else NO_ADVICE, setback.gtid_set)
+
+
+def unlogged_writes(view: ClusterView) -> Iterator[Seen]:
+    """Yield each primary with replicas whose binary log is off, or fails to prove a strict durability."""
+    durability = view.context.durability
+    is_strict = durability is not None and durability.is_strict
+    for primary in view.writers if len(view.instances) > 1 else ():
+        if reason := why_unlogged(primary) if is_strict else why_log_is_off(primary):
+            yield Seen(primary.key, reason, advise_unlogged(primary))
 
 
 def _shown(text: str) -> str:

@@ -352,6 +352,7 @@ def parse_probe(
     if rows.binary_log is not None:
         fields |= {"binlog_position": _parse_binlog_position(rows.binary_log), "binlog_position_time": now}
         fields["log_filters"] = _parse_log_filters(rows.binary_log)
+        fields["has_closed_log"] = bool(fields.get("log_bin", previous.log_bin)) and not rows.binary_log
     if rows.dump_threads is not None:
         fields["log_readers"] = parse_log_readers(rows.dump_threads)
     if rows.replicas is not None:

@@ -39,7 +39,6 @@ from services.recovery.core.procedures.rejoin import attach_subject, why_not_att
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.procedures.safety.degradation import may_degrade
 from services.recovery.core.procedures.safety.durability import has_other_acknowledger, plan_semi_sync_before_writes
-from services.recovery.core.procedures.safety.loss import why_unlogged
 from services.recovery.core.procedures.safety.unacknowledged import is_unacknowledged_surplus
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.extra_transactions import (
@@ -59,6 +58,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.unlogged import why_unlogged
 
 _SHORT_WAIT: Final = timedelta(minutes=1)
 _WITHOUT_REPLICA: Final = "set `--degrade-after` in a strict policy, or lower the durability until the rebuild ends"
@@ -191,7 +191,11 @@ def plan_rebuild(situation: Situation) -> Plan:
     if situation.automatic and needs_backup(server, situation.cluster):
         drift = drift_text(situation.cluster.drift_of(server), server.key)
         return refuse_plan(situation, (), PlanRefusal.VETO, f"{drift}, and no export finds the rows that differ")
-    if situation.automatic and server.log_filters and situation.cluster.was_primary(server.server_uuid):
+    if (
+        situation.automatic
+        and (server.log_filters or server.has_closed_log)
+        and situation.cluster.was_primary(server.server_uuid)
+    ):
         return refuse_plan(situation, (), PlanRefusal.VETO, f"{why_unlogged(server)}, and no export finds them")
     if situation.automatic and must_reconcile_before_copy(replace(situation, failed=primary.key), server.key):
         return refuse_plan(situation, (), PlanRefusal.VETO, f"the durability of {primary.key} is reconciled first")

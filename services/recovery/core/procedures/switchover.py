@@ -55,7 +55,6 @@ from services.recovery.core.procedures.promotion import (
 )
 from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.safety.loss import why_unlogged
 from services.recovery.core.procedures.safety.loss_bounds import why_crash_may_lose
 from services.recovery.core.procedures.upstream import release_upstreams_steps, why_upstream_stays
 from services.shared.replication.readiness import FailedCheck, text_of
@@ -63,6 +62,7 @@ from services.shared.topology.drift import drift_text, why_loss_hidden
 from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.unlogged import why_log_is_off, why_unlogged
 
 NO_LOSS = Loss(
     LossState.PROVEN_NONE,
@@ -312,6 +312,8 @@ def _why_primary_is_unfit(situation: Situation) -> RefusedPlan | None:
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not respond; plan a failover instead"
     if not situation.cluster.is_serving(primary):
         return PlanRefusal.PRIMARY_READ_ONLY, f"{primary.key} is read-only, or its read_only is not known"
+    if log_reason := why_log_is_off(primary):
+        return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{log_reason}; restart it as the primary, and rebuild its replicas"
     if primary.co_primary and not any(replica.key in primary.sources for replica in situation.replicas):
         remedy = "first remove its replication channel"
         return PlanRefusal.NOT_SUPPORTED, f"{primary.key} is in a ring of three or more servers: {remedy}"

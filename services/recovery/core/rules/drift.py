@@ -14,14 +14,17 @@ from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.servers.record import MemberRecord, StopCause
 from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import DecisionInput
-from services.shared.topology.drift import Cause, Drift, Drifts
+from services.shared.group_version import GroupVersion
+from services.shared.topology.drift import Cause, Drift, Drifts, merged
 from services.shared.topology.role import Role
+from services.shared.topology.unlogged import why_log_is_off, why_log_may_be_off
 
 
 def update_drift(inputs: DecisionInput) -> DecisionInput:
     """Return `inputs` with each member's data drift updated.
 
-    Drift comes from the member's own probe, from a source with drift, or from the promotion of a server with drift.
+    Drift comes from the member's own probe, from a source with drift or without a binary log, or from the promotion of
+    a server with drift.
     """
     inputs = _with_new_drift(inputs)
     return inputs.with_members([with_skip_trace(member.record, member.reading) for member in inputs.cluster.members])
@@ -29,6 +32,9 @@ def update_drift(inputs: DecisionInput) -> DecisionInput:
 
 def _with_new_drift(inputs: DecisionInput) -> DecisionInput:
     drift_by_uuid = {member.record.server_uuid: _collect_drift(member, inputs) for member in inputs.cluster.members}
+    for member in _find_members_without_unlogged_writes(inputs):
+        cause = Cause.UNLOGGED if inputs.cluster.group_version >= GroupVersion.V0_5 else Cause.SKIPPED
+        drift_by_uuid[member.record.server_uuid] = merged(*drift_by_uuid[member.record.server_uuid], Drift(cause))
     readings = (member.reading for member in inputs.cluster.others if member.reading is not None)
     if not any(drift_by_uuid.values()) and not any(map(has_conflict, readings)):
         return inputs
@@ -53,6 +59,19 @@ def _with_new_drift(inputs: DecisionInput) -> DecisionInput:
         from_sources = [drift for drift in from_sources if drift.cause is not Cause.MATCHED_POSITION]
         records.append(_with_reading(member, own_drift).with_drift(*from_sources, *from_primary))
     return inputs.with_members(records)
+
+
+def _find_members_without_unlogged_writes(inputs: DecisionInput) -> list[Member]:
+    """Return the members that miss rows because of a binary log that is off: that of the primary, or of their source.
+
+    The last reading counts, also of a server that has failed since. Its restart erases the evidence.
+    """
+    primary, others = inputs.primary.instance, list(inputs.cluster.others)
+    servers = [member.instance for member in others if member.instance is not None]
+    if primary is not None and (why_log_is_off(primary) or why_log_may_be_off(primary, servers)):
+        return others
+    closed = {server.key for server in servers if server.has_closed_log}
+    return [member for member in others if closed and member.instance and closed.intersection(member.instance.sources)]
 
 
 def _collect_drift(member: Member, inputs: DecisionInput) -> Drifts:

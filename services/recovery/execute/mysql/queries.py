@@ -50,6 +50,7 @@ from services.shared.mysql.dialect import MASK, SYSTEM_DATABASES, Dialect, State
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.durable_settings import DURABLE_SETTINGS
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
+from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.inspection import select_options
 from services.shared.mysql.own_writes import continued_write_time, is_harmless
 from services.shared.mysql.privileges import Task, grants_of, may_install_plugins, show_own_grants
@@ -742,24 +743,32 @@ _NO_EVENT_THERE: Final = 1220
 
 
 def was_shut_down(session: SqlSession, server: Instance) -> bool | None:
-    """Return whether a MySQL server was shut down normally after its last own transaction; None = not known.
+    """Return whether a server was shut down normally after its last own transaction; None = not known.
 
     A normal shutdown ends the binary log with a `Stop` event, and a crash does not.
     """
-    own = MysqlGtidSet.parse(server.executed_gtid_set).only_uuids([server.server_uuid])
     try:
-        files = session.query("SHOW BINARY LOGS")[0] if own else ()
+        files = session.query("SHOW BINARY LOGS")[0] if _has_own_beyond(server, "") else ()
         for file in reversed(files[-_MAX_FILES:]):
             if file is not files[-1] and _ends_with_stop(session, file):
                 return True
             head = session.query(f"SHOW BINLOG EVENTS IN {literal(str(file['Log_name']))} LIMIT 3")[0]
-            if (earlier := listed_earlier_gtids(head)) is not None and own - MysqlGtidSet.parse(earlier):
+            if (earlier := listed_earlier_gtids(head)) is not None and _has_own_beyond(server, earlier):
                 return False
     except InvalidResponse:
         raise
     except PrivilegeMissing, StatementFailed:
         pass
     return None
+
+
+def _has_own_beyond(server: Instance, earlier: str) -> bool:
+    """Return whether a server has written a transaction after the GTID state at the head of a binary log."""
+    if server.mariadb_gtid_state is None:
+        own = MysqlGtidSet.parse(server.executed_gtid_set).only_uuids([server.server_uuid])
+        return bool(own - MysqlGtidSet.parse(earlier))
+    logged, before = newest_by_server(server.mariadb_gtid_state.binlog_state), newest_by_server(earlier)
+    return any(origin[1] == server.server_id and number != before.get(origin) for origin, number in logged.items())
 
 
 def _ends_with_stop(session: SqlSession, file: Row) -> bool:

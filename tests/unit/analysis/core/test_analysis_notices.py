@@ -122,6 +122,7 @@ CASES = [
         (replace(REPORTS, unread_endpoints=(UnreadEndpoint(NOWHERE, excluded=True),)), R1), {}, id="excluded-replica"
     ),
     pytest.param((replace(P, setback=Setback(START)), R1), {K.PRIMARY_SET_BACK: ["db0"]}, id="set back"),
+    pytest.param((replace(P, has_closed_log=True), R1), {K.UNLOGGED_WRITES: ["db0"]}, id="closed log"),
     pytest.param((waits(source_status=False), R1), {K.DURABILITY_REDUCED: ["db0"]}, id="fallen-back"),
     pytest.param((P, R1, R2), {}, id="healthy"),
     pytest.param((P, replace(R1, read_only=False), R2), {K.SEVERAL_WRITABLE: ["db1"]}, id="writable-replica"),
@@ -735,9 +736,28 @@ def test_notice_is_sent_again_with_another_cause_and_survives_a_move_to_another_
 def test_every_kind_is_rated_and_the_first_are_critical() -> None:
     by_severity = [PROBLEMS[kind].severity for kind in NOTICES]
     assert by_severity == sorted(by_severity, reverse=True)
-    assert by_severity.count(Severity.CRITICAL) == 5
+    assert by_severity.count(Severity.CRITICAL) == 6
 
 
 def test_each_problem_has_one_code() -> None:
     assert len({problem.code for problem in CATALOGUE}) == len(CATALOGUE)
     assert [code_for(kind.orchestrator_code) for kind in RULE_KINDS] == [PROBLEMS[kind].code for kind in RULE_KINDS]
+
+
+@pytest.mark.parametrize(
+    ("log", "without_policy", "remedy"),
+    [
+        ({"has_closed_log": True}, True, "error log"),
+        ({"log_bin": False}, True, "set log_bin"),
+        ({"log_filters": "binlog_do_db = shop"}, False, "remove the filter"),
+        ({"has_unread_log": True}, False, "privileges"),
+    ],
+)
+def test_primary_with_an_incomplete_binary_log_is_reported(log: dict, without_policy: bool, remedy: str) -> None:
+    primary, strict = replace(P, **log), replace(AROUND, durability=Durability.STRICT)
+    (notice,) = (notice for notice in notices(primary, R1, context=strict) if notice.kind is K.UNLOGGED_WRITES)
+    assert remedy in str(notice.advice)
+    assert (K.UNLOGGED_WRITES in found(primary, R1)) is without_policy
+    assert K.UNLOGGED_WRITES not in found(primary, context=strict), (
+        "a single server has no replica that could miss them"
+    )

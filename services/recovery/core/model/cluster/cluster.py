@@ -59,6 +59,8 @@ class Cluster:
         previous_readings: For each semi-sync MariaDB source, the last probe result before its present GTID position, or
             before the commits that still await an acknowledgement.
         group_version: The feature level that is active on all primacy nodes; newer features must not be used.
+        missed_ends: The replicas that did not receive until a failed MariaDB source ended, each with the time of the
+            last successful probe of that source.
         stall_times: Since when each source that uses semi-sync without a timeout has lacked acknowledgements.
         commit_stalls: What the leader has seen of the commits of each strict primary, through its reserve session.
         restored: The record from a backup of primacy's state, without a primary; None once the cluster has a record.
@@ -81,6 +83,7 @@ class Cluster:
     previous_readings: Mapping[InstanceKey, Instance] = field(default_factory=dict)
     group_version: int = MAX_GROUP_VERSION
     stall_times: Mapping[InstanceKey, datetime] = field(default_factory=dict)
+    missed_ends: Mapping[InstanceKey, datetime] = field(default_factory=dict)
     commit_stalls: Mapping[InstanceKey, CommitStalls] = field(default_factory=dict)
     restored: ClusterRecord | None = None
     chosen_standby: str = ""

@@ -43,6 +43,7 @@ from services.shared.topology.gtid import NO_GTIDS, GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
+from services.shared.topology.unlogged import why_log_may_be_off, why_unlogged
 
 _NO_REPLAY: Final = "primacy assumes that the rest of its binary log, which shows no other GTID, is not a replay"
 _MAX_SILENCE_BEFORE_END: Final = timedelta(seconds=10)
@@ -104,19 +105,14 @@ def _why_rows_may_be_missing(situation: Situation, successor: Instance) -> str:
     if gtid := find_lowered_gtid(situation):
         return f"{situation.failed} has logged {gtid} after a higher sequence number, and {successor.key} may lack it"
     cluster = situation.cluster
+    if reason := why_log_may_be_off(situation.primary, situation.direct_replicas):
+        return reason
     return why_loss_hidden(cluster.drift_of(successor), successor.key) or why_incomparable(cluster, situation.primary)
 
 
 def why_incomparable(cluster: Cluster, former: Instance) -> str:
     """Return why the GTIDs of a former primary do not stand for all its writes, or "" if they do."""
     return why_unlogged(former) if cluster.is_comparable(former) else drift_text(cluster.drift_of(former), former.key)
-
-
-def why_unlogged(primary: Instance) -> str:
-    """Return why a primary may have writes that reach no replica, although it acknowledges them; else empty."""
-    if not primary.log_filters:
-        return ""
-    return f"{primary.key} keeps changes out of its binary log ({primary.log_filters}), so no replica has them"
 
 
 def _estimate_primary_loss(

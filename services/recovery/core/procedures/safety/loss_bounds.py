@@ -30,6 +30,7 @@ from services.recovery.core.model.steps.rescue import RescueResult
 from services.recovery.core.procedures.safety.degradation import why_not_in_sync
 from services.recovery.core.procedures.safety.durability import has_replicated_commits
 from services.recovery.core.procedures.safety.no_avoidable_loss import shows_waiting_commits
+from services.recovery.core.procedures.safety.shutdown import why_shutdown_may_lose
 from services.shared.registry.durability import may_acknowledge, never_falls_back, outside_acknowledger_count
 from services.shared.registry.items import moment
 from services.shared.topology.channel import BinlogPosition
@@ -47,7 +48,6 @@ It exceeds the probe interval, because discovery does not pass on every result i
 """
 _NO_OPEN_RESTART: Final = "its option file prevents commits without a replica after an unnoticed restart"
 """An assumption in the loss report for MariaDB, which has no `SET PERSIST` for `read_only` or semi-sync."""
-_SHUTDOWN: Final = "a normal shutdown acknowledges waiting commits, and no replica is known to have received them"
 ANONYMOUS: Final = "the gtid_mode of the old primary is not ON, so it may have transactions without a GTID"
 
 
@@ -183,15 +183,15 @@ def bound_by_fence_or_semi_sync(
         be, have = ("is", "has") if unread_count == 1 else ("are", "have")
         state = f"{be} unreachable, {have} just restarted, or {be} not monitored"
         return no_bound, f"the last commits may be only on {replicas} that {state}"
-    if _may_have_acknowledged_in_shutdown(primary, read_replicas):
-        return no_bound, _SHUTDOWN
+    if doubt := why_shutdown_may_lose(situation, read_replicas):
+        return no_bound, doubt
     received_gtids = NO_GTIDS.including(*(holdings[replica.key].replicated for replica in read_replicas))
     timeout_time, has_ended = wait_start + min(timeout, _MAX_TIMEOUT), situation.primary_has_ended
     # If mysqld ended during a fence, it may have restarted unnoticed before that fence.
     is_last_process = has_ended and not (situation.fence and situation.fence.state is StepState.UNKNOWN)
     assumptions = [
         *([] if has_ended else [f"it is fenced before its timeout ends at {moment(timeout_time, '%Y-%m-%d %H:%M')}"]),
-        *(["no normal shutdown went unnoticed"] if primary.traits.acknowledges_at_shutdown else []),
+        "no normal shutdown went unnoticed",
         *(["no KILL QUERY ends a waiting commit"] if primary.traits.completes_killed_commits and not has_ended else []),
         *([_NO_OPEN_RESTART] if primary.traits.forgets_read_only and not is_last_process else []),
     ]
@@ -207,24 +207,6 @@ def bound_by_fence_or_semi_sync(
         primary.semi_sync.unacknowledged_count if primary.traits.counts_waiting_commits else None,
     )
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
-
-
-def _may_have_acknowledged_in_shutdown(primary: Instance, replicas: Iterable[Instance]) -> bool:
-    """Return whether a MySQL primary has reported its shutdown, and has sent none of `replicas` a heartbeat since.
-
-    At a shutdown, MySQL releases waiting commits at once, but serves its replicas for 8 s more while any session is
-    idle, as the session of primacy's leader is. A heartbeat shows that a replica has received the whole binary log.
-
-    Example:
-    1. The replicas are cut off at GTID 100, so the commit of 101 waits on db1.
-    2. An operator shuts db1 down, and the client of 101 sees success.
-    3. No replica has 101, although semi-sync was active. Without a later heartbeat, primacy cannot exclude this case.
-    """
-    shutdown_time = primary.reading.first_missed_time
-    if not primary.traits.acknowledges_at_shutdown or not primary.reading.shutting_down:
-        return False
-    channels = filter(None, (replica.channel_from(primary.key) for replica in replicas))
-    return not any(shutdown_time and channel.idle_time and channel.idle_time > shutdown_time for channel in channels)
 
 
 def _find_received_position(primary: Instance, replicas: Iterable[Instance]) -> BinlogPosition | None:

@@ -20,8 +20,8 @@ UNSEEN_END: Final = (
 )
 """A power cut looks like a partition followed by a crash, in which clients may have seen the waiting commits succeed.
 
-On MariaDB, a driver's `KILL QUERY` completes them. On MySQL, a shutdown does, also one that is killed before it has
-closed the binary log. On both, an operator may switch semi-sync off.
+A shutdown completes them, also one that is killed before it has closed the binary log. So does an operator who switches
+semi-sync off, and on MariaDB a driver's `KILL QUERY`.
 """
 
 
@@ -168,9 +168,9 @@ def _why_bound_ends(
         return "it restarted, and was writable afterwards", True
     if history.wrote_since_start is None:
         return "it is not known whether it was writable after its restart", False
-    if mysql and history.was_shut_down:
-        return "it was shut down normally, at which MySQL acknowledges waiting commits", True
-    if mysql and history.was_shut_down is None:
+    if history.was_shut_down:
+        return "it was shut down normally, which acknowledges waiting commits", True
+    if history.was_shut_down is None:
         return "its binary log does not show that it crashed, and a normal shutdown acknowledges waiting commits", False
     if not acknowledged.was_seen_to_end:
         return UNSEEN_END, True

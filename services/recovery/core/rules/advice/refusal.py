@@ -34,6 +34,7 @@ from services.shared.advice.advice import (
     by_hand,
     fence_by_hand,
 )
+from services.shared.advice.binary_log import advise_unlogged
 from services.shared.advice.replication import stopped_thread_remedy
 from services.shared.registry.items import moment
 from services.shared.registry.policy import Durability, LossRule
@@ -157,9 +158,8 @@ def advise_refused_dry_run(situation: Situation, plan: Plan) -> Advice:
         return by_hand("start or add a replica that is not part of a standby cluster")
     if not _why_loss_refused(plan):
         return _advise_no_candidate(situation.failed)
-    if situation.primary.log_filters:
-        removal = f"remove the filter from the option file of {situation.failed}, restart it, and rebuild its replicas"
-        return by_hand(removal) | by_hand("change loss_rule to allow data loss").when("the filtered data is expendable")
+    if advice := advise_unlogged(situation.primary):
+        return advice
     if situation.policy.awaits_default:
         return Advice.of(WaitUntil("the cluster is protected"))
     if situation.cluster.is_degraded:

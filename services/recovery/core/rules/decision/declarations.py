@@ -29,6 +29,7 @@ from services.shared.topology.gtid import GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import CONTENDERS, Role
+from services.shared.topology.unlogged import why_log_is_off
 
 _PASSWORD_NAME: Final = re.compile(r"[\w.-]{1,100}", re.ASCII)
 """The valid names for the password of an external channel. The name is used in a file path, so `/` is excluded."""
@@ -291,7 +292,9 @@ def why_drift_returns(record: ClusterRecord, servers: Sequence[Instance], server
     for source in (member for member in record.members if member.endpoint in server.sources):
         if handling_of(select_spreading_drift(source.drift)).is_alarm:
             return f"{server.key} would get the data drift of its source {source.endpoint} again"
-    primaries = (other for other in servers if other.server_uuid == record.server_uuid)
+    primaries = [other for other in servers if other.server_uuid == record.server_uuid]
+    if reason := next(filter(None, map(why_log_is_off, primaries)), ""):
+        return reason
     detected_drift = (
         drift for primary in primaries for drift in detect_local_write_drift(server, Role.REPLICA, primary)
     )

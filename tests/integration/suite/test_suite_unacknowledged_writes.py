@@ -1,0 +1,178 @@
+"""Under the default policy and without agents: a primary that has acknowledged commits without a replica."""
+
+import contextlib
+import signal
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import grpc
+import pymysql
+import pytest
+from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from lab import Crowd, Flavor, Lab, LabInstance
+from lab.accounts import rebuild_grants
+from lab.eventually import eventually
+from lab.nodes.operator import Operator, suite_of
+from lab.nodes.outcome import is_strict_in_force, is_writable
+from lab.nodes.suite import Suite
+from services.shared.runtime.config.nodes import Service
+
+pytestmark = pytest.mark.timeout(300)
+FLAVORS = [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)]
+REFUSAL = "strict durability forbids"
+
+
+@dataclass
+class Shop:
+    primary: LabInstance
+    replica: LabInstance
+    suite: Suite
+    operator: Operator
+
+    async def until(self, condition, within=25):
+        return await eventually(condition, within=within, retry_on=(pymysql.MySQLError, grpc.aio.AioRpcError))
+
+    async def health(self):
+        (health,) = (await self.suite.node(1).health()).clusters
+        return health
+
+    async def says(self, *texts, verdict=health_pb2.VERDICT_CRITICAL):
+        async def is_said():
+            health = await self.health()
+            assert all(text in str(health) for text in texts), health.story
+            assert health.verdict == verdict, health.story
+            return health
+
+        return await self.until(is_said)
+
+    async def is_protected(self):
+        health = await self.health()
+        assert health.rehearsal.loss.state == pb.Loss.STATE_PROVEN_NONE, health.story
+        return await is_strict_in_force(self.suite.node(1)) and not health.HasField("degrade_time")
+
+
+@contextlib.asynccontextmanager
+async def protected_pair(lab: Lab, directory: Path, flavor: Flavor) -> AsyncIterator[Shop]:
+    primary, replica = fleet = await lab.deploy("p -> r", flavor=flavor, options=("--read-only=ON",))
+    await primary.execute("SET GLOBAL read_only = OFF")
+    if flavor is Flavor.MYSQL:
+        await primary.execute(*rebuild_grants(fleet.credentials))
+    async with suite_of(fleet, directory) as suite:
+        shop = Shop(primary, replica, suite, Operator(suite, fleet))
+        await suite.settled(fleet)
+        await shop.until(shop.is_protected, within=75)
+        yield shop
+
+
+@contextlib.contextmanager
+def no_new_log_file(server: LabInstance) -> Iterator[None]:
+    """Take the name of the temporary file that a rotation creates, which then fails as it does without inodes."""
+    obstacle = server.data / "binlog.~rec~"
+    obstacle.mkdir()
+    yield
+    obstacle.rmdir()
+
+
+async def fail_rotation(server: LabInstance) -> None:
+    ignoring = ["SET GLOBAL binlog_error_action = IGNORE_ERROR"] if server.flavor is Flavor.MYSQL else []
+    with no_new_log_file(server), pytest.raises(pymysql.MySQLError, match="Is a directory"):
+        await server.execute(*ignoring, "FLUSH NO_WRITE_TO_BINLOG BINARY LOGS")
+
+
+async def writes_on(shop: Shop, crowd: Crowd) -> None:
+    count = crowd.count
+    await shop.until(lambda: crowd.count > count + 40)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_primary_that_has_closed_its_log_is_not_replaced(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with protected_pair(lab, tmp_path, flavor) as shop:
+        primary, replica = shop.primary, shop.replica
+        with Crowd([primary, replica], writers=20) as crowd:
+            await writes_on(shop, crowd)
+            await fail_rotation(primary)
+            health = await shop.says("unlogged-writes", "error log", "data drift")
+            assert "is in force" not in str(health.conditions)
+            assert "binary log" in await shop.operator.run("switchover {p}", code=1)
+            await writes_on(shop, crowd)
+
+            primary.kill()
+            await shop.says(REFUSAL)
+            assert not await is_writable(replica)
+
+            await primary.start()
+            await writes_on(shop, crowd)
+            await shop.says("data drift", verdict=health_pb2.VERDICT_WARNING)
+        assert await crowd.lost_ids(replica)
+        assert not await crowd.lost_ids(primary)
+
+
+@pytest.mark.mariadb
+async def test_crash_before_any_probe_has_seen_the_closed_log_loses_no_row(lab: Lab, tmp_path: Path) -> None:
+    async with protected_pair(lab, tmp_path, Flavor.MARIADB) as shop:
+        primary, replica = shop.primary, shop.replica
+        with Crowd([primary], writers=20, tick_s=0.05) as crowd:
+            await writes_on(shop, crowd)
+            discovery = shop.suite.node(1).processes[Service.DISCOVERY]
+            discovery.signal(signal.SIGSTOP)
+            await fail_rotation(primary)
+            await writes_on(shop, crowd)
+            primary.kill()
+            discovery.signal(signal.SIGCONT)
+        await shop.says(REFUSAL)
+        assert await crowd.lost_ids(replica)
+
+        # An operator gives those rows up. The returned server still has them, although no GTID shows that.
+        await shop.operator.run("failover {p} --accept-loss --reason test")
+        await primary.start()
+        health = await shop.says("data drift", verdict=health_pb2.VERDICT_WARNING)
+        assert "nothing lost" not in str(health.story)
+        assert not await crowd.lost_ids(primary)
+
+
+@pytest.mark.mariadb
+async def test_shutdown_while_no_replica_receives_is_no_lossless_failure(lab: Lab, tmp_path: Path) -> None:
+    async with protected_pair(lab, tmp_path, Flavor.MARIADB) as shop:
+        primary, replica = shop.primary, shop.replica
+        await shop.operator.run("policy set fleet --durability strict --degrade-after 60s --reason test")
+        await shop.suite.caught_up()
+        with Crowd([primary], idle=100) as crowd:
+            await writes_on(shop, crowd)
+            await replica.execute("STOP SLAVE IO_THREAD")
+            await shop.until(lambda: crowd.waiting == 40)
+            await primary.shutdown()
+            await shop.says(REFUSAL, "shutdown")
+        # The replica now finds the port closed, like one that has received everything.
+        await replica.execute("START SLAVE IO_THREAD")
+        await shop.until(lambda: has_failed_to_connect(replica))
+        await shop.suite.caught_up()
+        assert "shutdown" in await shop.operator.run("failover {p} --reason test", code=1)
+
+        await shop.operator.run("failover {p} --accept-loss --reason test")
+        await primary.start()
+        await shop.says("clients may have seen committed")
+        assert not await crowd.lost_ids(primary)
+
+
+async def has_failed_to_connect(replica: LabInstance) -> bool:
+    (status,) = await replica.query("SHOW SLAVE STATUS")
+    return status["Last_IO_Errno"] != 0
+
+
+@pytest.mark.mariadb
+async def test_primary_that_continues_after_its_failover_acknowledges_nothing(lab: Lab, tmp_path: Path) -> None:
+    async with protected_pair(lab, tmp_path, Flavor.MARIADB) as shop:
+        primary, replica = shop.primary, shop.replica
+        await primary.execute("SET GLOBAL max_connections = 500")
+        with Crowd([primary, replica], idle=280) as crowd:
+            await writes_on(shop, crowd)
+            primary.stop()
+            await shop.until(lambda: is_writable(replica))
+            primary.resume()
+            await shop.until(lambda: crowd.acknowledged[-1].endpoint == replica.endpoint)
+            health = await shop.says("never confirmed to a client", verdict=health_pb2.VERDICT_WARNING)
+            assert health.story.nothing_lost or "no loss found" in str(health.story), health.story
+        assert not await crowd.lost_ids(replica)
