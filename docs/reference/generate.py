@@ -89,7 +89,8 @@ def commands_page() -> str:
     lines = [
         "# Commands\n",
         f"```\n{overview()}```\n",
-        "`primacy COMMAND --help` prints the same as this page, and `primacy --install-completion` sets up the shell.",
+        "This page lists the options and exit codes of each command. `primacy COMMAND --help` explains it in full,",
+        "and `primacy --install-completion` sets up the shell.",
         "[JSON output](json.md) has what each command prints with `--output json`.\n",
         f"{EXIT_CODES}\n",
         "## Common options\n",
@@ -114,7 +115,9 @@ def _command(command: Any, path: str, common: Collection[str]) -> Iterator[str]:
     yield f"## {path}\n"
     if synopsis:
         yield f"`{path} {' '.join(synopsis)}`\n"
-    yield f"{inspect.cleandoc(command.help or '')}\n"
+    summary, *paragraphs = inspect.cleandoc(command.help or "").split("\n\n")
+    yield f"{summary}\n"
+    yield from (f"{paragraph}\n" for paragraph in paragraphs if "exit code" in _one_line(paragraph).lower())
     if details:
         yield "\n".join(details) + "\n"
 
