@@ -62,7 +62,7 @@ _NOT_TIMED: Final = (
 """Commands that change or create something, although no option shows that."""
 
 _REQUESTS: Final[Mapping[str, Mapping[str, object]]] = {
-    **{name: {"instance": "{primary}"} for name in ("GetInstance", "Resolve", "Explain", "Plan")},
+    **{name: {"instance": "{primary}"} for name in ("GetInstance", "Resolve", "Explain", "Plan", "CheckSeed")},
     **{name: {"recovery_id": "{recovery}"} for name in ("GetRecovery", "WatchRecovery")},
     **{
         name: {"cluster": "{cluster}"} for name in ("GetCluster", "GetPrimary", "WatchPrimary", "GetEpoch", "GetPolicy")

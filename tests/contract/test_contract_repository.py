@@ -153,7 +153,9 @@ def test_other_text_is_not(statement: str) -> None:
 @pytest.mark.parametrize("service", ["discovery", "analysis", "consensus", "ctl"])
 def test_only_recovery_imports_the_statements_that_change_a_server(service: str) -> None:
     # `primacy node config` checks recovery's settings and hooks, which contain no statement.
-    imports = re.compile(r"^\s*(from|import) services\.recovery\b(?!\.settings |\.core\.model\.hooks )", re.MULTILINE)
+    # `primacy apply --check` compares a fleet file; test_ctl_fleet_check.py shows that this loads none either.
+    allowed = r"\.settings |\.core\.model\.hooks |\.jobs\.fleet\.(declared|difference) "
+    imports = re.compile(rf"^\s*(from|import) services\.recovery\b(?!{allowed})", re.MULTILINE)
     files = (ROOT / "services" / service).rglob("*.py")
     assert [path for path in files if imports.search(path.read_text(encoding="utf-8"))] == []
 

@@ -11,7 +11,6 @@ from typing import Any
 
 from primacy.consensus.v1 import registry_pb2 as pb
 
-from services.recovery.core.model.servers.record import ClusterRecord
 from services.shared.registry.fleet_file import WeeklyTime, write_fleet_file
 from services.shared.registry.items import FLEET, Registry, Scope, expires
 from services.shared.registry.labels import parse_labels
@@ -20,6 +19,7 @@ from services.shared.runtime.clock import to_wall
 from services.shared.topology.convert import rule_from_proto
 from services.shared.topology.key import InstanceKey, is_endpoint
 from services.shared.topology.snapshot import TopologySnapshot
+lazy from services.recovery.core.model.servers.record import ClusterRecord
 
 
 def values_in(item: Any) -> dict[str, Any]:

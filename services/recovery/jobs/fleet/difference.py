@@ -1,4 +1,7 @@
-"""Compares a fleet file with the fleet, and lists the writes that make them equal. It changes nothing."""
+"""Compares a fleet file with the fleet, and lists the writes that make them equal. It changes nothing.
+
+The core is imported lazily: the command line checks files with this module, and must not load statements for servers.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +17,6 @@ from primacy.advice.v1.impact_pb2 import ValueChange
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1.state_pb2 import DeclaredItem, WriteDeclarationsResponse
 
-from services.recovery.core.model.errors import DeclarationRefused
-from services.recovery.core.model.planned_work import Drill
-from services.recovery.core.model.servers.record import ClusterRecord, RecordUpdate
-from services.recovery.core.rules.decision.standby_declarations import declare_attached_standbys
 from services.recovery.jobs.fleet.declared import DeclaredFleet, digest, drill_of, values_in
 from services.recovery.jobs.fleet.overrides import list_overrides
 from services.shared.registry.fleet_file import ClusterTable, FleetFile, KeyPath, ServerTable, file_value, path_text
@@ -27,6 +26,10 @@ from services.shared.runtime.clock import from_wall, utc_now, wall_now
 from services.shared.topology.convert import rule_to_proto
 from services.shared.topology.instance import why_invalid_alias
 from services.shared.topology.key import InstanceKey, endpoint_in
+lazy from services.recovery.core.model.errors import DeclarationRefused
+lazy from services.recovery.core.model.planned_work import Drill
+lazy from services.recovery.core.model.servers.record import ClusterRecord, RecordUpdate
+lazy from services.recovery.core.rules.decision.standby_declarations import declare_attached_standbys
 
 Values = Mapping[str, Any]
 _NOT_SET: Final = "not set"

@@ -1,6 +1,8 @@
 """`primacy apply --check`, which has no node."""
 
 import json
+import subprocess
+import sys
 import time
 
 import pytest
@@ -39,6 +41,16 @@ def test_file_may_name_what_only_the_nodes_know(check):
     assert check(VALID)[0] == 0
     code, output = check(VALID, "--output", "json")
     assert (code, type(json.loads(output))) == (0, dict)
+
+
+def test_check_loads_no_statement_that_changes_a_server():
+    program = (
+        "import sys; from services.ctl.fleet_check import check_fleet_file as check;"
+        "check(sys.argv[1], prune=True, force=False); print(*sys.modules)"
+    )
+    modules = subprocess.run((sys.executable, "-c", program, VALID), capture_output=True, text=True, check=True).stdout
+    assert "services.recovery.jobs.fleet.difference" in modules
+    assert "services.recovery.core" not in modules
 
 
 @pytest.mark.parametrize(
