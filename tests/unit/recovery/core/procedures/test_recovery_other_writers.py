@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.model.operations import KillSessions, RefuseWriteTransactions, SetSemiSync
+from services.recovery.core.model.operations import KillSessions, RefuseAllWrites, SetSemiSync
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
 from services.recovery.core.procedures.promotion import stop_other_writers
@@ -32,7 +32,7 @@ def steps_for(semi_sync: SemiSync, *, obeys: bool = False) -> list[Step]:
 def test_wait_of_a_writable_replica_is_ended_after_its_clients_are_locked_out() -> None:
     mild, fence = steps_for(WAITS)
     assert (mild.kind, fence.kind) == (StepKind.MAKE_READ_ONLY, StepKind.FENCE)
-    assert fence.operations[:3] == (RefuseWriteTransactions(), KillSessions(), SetSemiSync(source=False))
+    assert fence.operations[:3] == (RefuseAllWrites(), KillSessions(), SetSemiSync(source=False))
 
 
 @pytest.mark.parametrize(
