@@ -67,6 +67,7 @@ def suite_of(
     clock: WallClock | None = None,
     *,
     asynchronous: bool = False,
+    records_starts: bool = True,
 ) -> Suite:
     """Return one node that has every server as a seed, unless some are named, and knows the replication account."""
     account = fleet.credentials.replication
@@ -85,6 +86,7 @@ def suite_of(
         seeds=seeds or fleet.endpoints,
         settings=settings,
         asynchronous=asynchronous,
+        records_starts=records_starts,
     )
 
 

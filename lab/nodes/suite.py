@@ -42,6 +42,7 @@ from lab import Fleet, LabInstance
 from lab.eventually import eventually
 from lab.nodes.forked import REPOSITORY, ForkedProcess
 from lab.nodes.registry_items import policy_item
+from lab.nodes.starts import record_read_only_starts
 from lab.ports import ports_in_a_row
 from lab.process import ServerProcess
 from lab.proxy import TcpProxy
@@ -315,6 +316,7 @@ class Suite:
         seeds: Sequence[str] | None = None,
         policy: str = "act",
         asynchronous: bool = False,
+        records_starts: bool = True,
         settings: Mapping[str, str] | None = None,
         settings_for: Mapping[int, Mapping[str, str]] | None = None,
         default_timers: bool = False,
@@ -331,6 +333,7 @@ class Suite:
             seeds: Servers to discover from the start.
             policy: `act` or `observe`.
             asynchronous: Decline the default durability, with the loss rule `availability-first` for the fleet.
+            records_starts: `settled` and `caught_up` record that MariaDB primaries start read-only; see `starts.py`.
             settings: Further settings of every service, with their full names.
             settings_for: More of them for single nodes, by their number.
             default_timers: Elections and leases are as short as in production.
@@ -338,6 +341,7 @@ class Suite:
             checkout: As of `ForkedProcess`.
         """
         self._asynchronous = asynchronous
+        self._records_starts = records_starts
         self._forked = forked
         self._checkout = checkout
         self._linked = linked
@@ -418,12 +422,21 @@ class Suite:
             return all(known) and any(lease.name == "recovery" for lease in leases)
 
         await eventually(all_know, within=within, retry_on=grpc.aio.AioRpcError, message=self.logs)
+        await self._record_starts(within)
+
+    async def _record_starts(self, within: float) -> None:
+        async def is_recorded() -> bool:
+            return await record_read_only_starts(await self.leader(within=within))
+
+        if self._records_starts:
+            await eventually(is_recorded, within=within, retry_on=grpc.aio.AioRpcError, message=self.logs)
 
     async def caught_up(self, *, within: float = 60.0) -> None:
         """Wait until consensus, discovery, analysis and recovery of each running node know what has happened so far.
 
         It does not wait for what follows from that: a recovery, a dry run, or the review of conditions.
         """
+        await self._record_starts(within)
         commit_index = (await (await self.leader(within=within)).status()).commit_index
         await asyncio.gather(*(node.caught_up(commit_index, within=within) for node in self.running))
 

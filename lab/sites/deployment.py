@@ -32,7 +32,7 @@ from lab.sites.disk import Disk
 from lab.sites.network import SITES, VIRTUAL_IPS, Host, Network, address
 from lab.sites.node import CLUSTER, SERVICE_USER, Api, Node, NodeUnavailable, node_address, node_environment
 from lab.sites.programs import run
-from lab.sites.server import PORT, SQL_ERRORS, Layout, Server
+from lab.sites.server import ASYNCHRONOUS, PORT, SQL_ERRORS, Layout, OptionFile, Server
 from lab.template import find_template
 from lab.topology import InstanceSpec
 from services.ctl.certificates import Authority
@@ -122,8 +122,21 @@ class Sites:
         primary = await self._start_cluster()
         self._start_nodes(primary, await self._serve_rebuild_hook())
         await self._set_fleet_policy()
+        await self._open_primary(primary)
         await eventually(self.is_monitored, within=START_S, retry_on=NodeUnavailable, message=self._log_tails)
         await self.require(f"cluster name set {primary} {CLUSTER}")
+
+    @property
+    def _shows_starts(self) -> bool:
+        """Whether only primacy sets `read_only`. After a `SET`, MariaDB hides the start that a failover relies on."""
+        layout = self.layout
+        starts_read_only = layout.flavor is Flavor.MARIADB and layout.option_file is OptionFile.ALL_READ_ONLY
+        # primacy makes no server writable that has a source.
+        return starts_read_only and not layout.co_primary and ASYNCHRONOUS not in layout.fleet_policy
+
+    async def _open_primary(self, primary: Server) -> None:
+        if self._shows_starts:
+            await self.require(f"server read-only {primary.endpoint} off --reason installation")
 
     async def _set_fleet_policy(self) -> None:
         """Store the policy before the cluster is published, so that the default durability changes no server."""
@@ -213,9 +226,10 @@ class Sites:
         await server.start()
         if self.layout.privileged_clients:
             grant = f"GRANT ALL ON *.* TO {self.credentials.app.user}"
-            await server.sql("SET GLOBAL read_only = OFF", "SET SESSION sql_log_bin = 0", grant)
+            await server.change_locally(grant)
         await self._prepare_accounts(server)
-        await server.set_read_only()
+        if not self._shows_starts:
+            await server.set_read_only()
         return server
 
     async def _prepare_accounts(self, server: Server) -> None:
@@ -338,7 +352,8 @@ class Sites:
             for spec in parse_topology(self.layout.topology):
                 starts.create_task(self.add_server(spec))
         primary, by_name = self.servers[0], {server.spec.name: server for server in self.servers}
-        await primary.promote()
+        if not self._shows_starts:
+            await primary.promote()
         for server in self.servers:
             if source := by_name.get(server.spec.source or self.layout.co_primary):
                 await server.replicate_from(source, self.credentials.replication, through=self._source_host(source))

@@ -285,6 +285,11 @@ class Server:
         suffix = f" FOR CHANNEL '{channel}'" if channel else ""
         await self.sql(f"{change}{suffix}", f"START REPLICA{suffix}")
 
+    async def change_locally(self, *statements: str) -> None:
+        """Run statements that are not logged. MySQL becomes writable; MariaDB's `read_only` does not bind root."""
+        unlock = () if self.mariadb else ("SET GLOBAL read_only = OFF",)
+        await self.sql(*unlock, "SET SESSION sql_log_bin = 0", *statements)
+
     async def set_read_only(self) -> None:
         await self.sql(f"SET GLOBAL {'read_only' if self.mariadb else 'super_read_only'} = ON")
 

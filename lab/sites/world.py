@@ -134,6 +134,7 @@ class World(Sites):
         await primary.sql(*self.account_statements())
         for site in self.layout.node_sites[1:]:
             await self._join(site)
+        await self._open_primary(primary)
         await eventually(self.is_monitored, within=START_S, retry_on=NodeUnavailable, message=self._log_tails)
         await self.require(f"cluster name set {primary} {CLUSTER}")
 
@@ -268,7 +269,7 @@ class World(Sites):
 
     async def _prepare_accounts(self, server: Server) -> None:
         drop = f"DROP USER {self.credentials.reader.user}, {self.credentials.management.user}"
-        await server.sql("SET GLOBAL read_only = OFF", "SET SESSION sql_log_bin = 0", drop)
+        await server.change_locally(drop)
 
     def _source_host(self, source: Server) -> str:
         naming = self.environment.channels

@@ -70,6 +70,7 @@ class Fleet:
         self.installation.declines_default = not scenario.has_default_durability
         if scenario.has_default_durability:
             self.checker.orders.policies[:] = [DEFAULT_POLICY]
+        self.installation.has_outdated_starts = scenario.has_outdated_starts
         self.installation.is_watched = scenario.is_watched
         self.installation.labels_query = scenario.labels_query
         self.installation.compares = any(event.fault in COMPARED for event in scenario.events)

@@ -96,6 +96,7 @@ class Installation:
     labels_query: str = ""
     compares: bool = False
     declines_default: bool = True
+    has_outdated_starts: bool = False
     hook_points: tuple[str, ...] = ("rebuild",)
 
     def process_on(self, host: str, program: str = "") -> Process:
@@ -237,7 +238,7 @@ class Node:
             open_executor=lambda state, _: closing(
                 ModelExecutor(process, state, self._installation.witness, settings.connect_timeout)
             ),
-            logins=lambda node, _: _Logins(node, self._world),
+            logins=lambda node, _: _Logins(node, self._installation),
             gateway=_Gateway(self, self._installation),
             provision=lambda _: _provision,
             open_comparer=lambda _: ModelComparer(process.world, process.host),
@@ -386,9 +387,10 @@ class _Logins:
     The nodes are taken to have watched each MariaDB server since its start, so they know how it has started.
     """
 
-    def __init__(self, node: RecoveryNode, world: World) -> None:
+    def __init__(self, node: RecoveryNode, installation: Installation) -> None:
         self._node = node
-        self._world = world
+        self._world = installation.world
+        self._is_outdated = installation.has_outdated_starts
         self.problems: Mapping[str, Condition] = {}
         self.rebuild_refusals: Mapping[str, str] = {}
 
@@ -403,7 +405,7 @@ class _Logins:
         while True:
             for server in self._world.servers:
                 if server.release.mariadb and (seen := state.snapshot.instances.get(server.key)) and seen.process:
-                    state.note_start(server.key, Start(seen.process, server.option_file.read_only))
+                    state.note_start(server.key, Start(seen.process, server.option_file.read_only or self._is_outdated))
             await asyncio.sleep(1)
 
     async def check_now(self, cluster_id: str) -> None:

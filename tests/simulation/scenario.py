@@ -245,6 +245,8 @@ class Scenario:
         has_known_routers: The nodes know the routers, and wait for them in a promotion.
         copy_s: How long a copy of a server takes.
         has_default_durability: Otherwise the fleet begins with the loss rule `availability-first`.
+        has_outdated_starts: The nodes take each MariaDB server to start read-only, as if that line had left its option
+            file unnoticed. No seed draws it.
         brake: The setting `brake.recoveries`; 0 = its default.
         has_drop_in: Servers with an agent ask for a rewind before they start, and are restarted if it kills them.
         log_disk_bytes: The size of the disk for the binary logs that each agent reports; 0 = none. No seed draws it.
@@ -279,6 +281,7 @@ class Scenario:
     day: Day = Day.SCRIPTED
     copy_s: float = 2.0
     has_default_durability: bool = False
+    has_outdated_starts: bool = False
 
     @property
     def incidents(self) -> list[list[Event]]:

@@ -33,8 +33,9 @@ Cells = tuple[Cell, ...]
 
 DEFAULT_DURABILITY_LINES: Final = (
     line("By default, each commit will wait for a replica, so that a failover loses no write. The price:"),
-    line("  - a round trip for each commit;"),
+    line("  - a round trip for each commit, and a flush to disk;"),
     line("  - a pause of under 1 s when the last replica ends, and about 3 s if it is silent;"),
+    line("  - on MariaDB, a write on a replica stops its replication (gtid_strict_mode);"),
     line("  - a restarted server stays read-only until a node opens it."),
     line("To accept lost writes instead: primacy policy set fleet --durability async --reason WHY"),
 )

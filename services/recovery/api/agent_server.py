@@ -369,6 +369,8 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             log.warning("recovery.process_ended", extra={"instance": str(key), "server_process": report.process})
         self._hosts[key] = _Host(stream, port, report, last.since_s if last and is_same else monotonic_s())
         self._node().state.note_option_file(key, _option_file_of(report))
+        if report.running:  # The agent checks the next start only while a process shows how the server is started.
+            self._node().state.note_writable_start(key, report.writable_start)
 
     def _response(self, stream: _Stream) -> pb.ConnectResponse:
         token = self._node().token

@@ -156,7 +156,7 @@ class DurabilityKeeper:
         members = [
             (
                 (server.key, server.reading.has_failed, server.read_only, server.sources, server.replicating),
-                are_commits_waiting(server),
+                (are_commits_waiting(server), server.skips_flushes),
                 (server.data_center, server.downtime, has_restarted_or_changed_role(situation, server)),
                 self._state.option_files.get(server.key),
                 altered(server.semi_sync, **dict.fromkeys(_PROGRESS)),

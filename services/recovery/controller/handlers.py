@@ -20,7 +20,7 @@ from services.recovery.core.model.operations import WaitForClients, WriteOptionF
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.servers.copies import BY_AGENTS
 from services.recovery.core.model.servers.record import ClusterRecord
-from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.model.steps.fence import FenceCommand
 from services.recovery.core.model.steps.preflight import BacklogCommand
@@ -33,6 +33,7 @@ from services.recovery.core.model.steps.rebuild import (
 )
 from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.core.procedures.safety.durability import build_state_before_step
+from services.recovery.core.procedures.safety.earlier_settings import build_state_with_earlier
 from services.recovery.core.rules.decision.notes import build_publication_notes
 from services.recovery.ports import CallHook
 from services.shared.registry.items import author
@@ -47,6 +48,8 @@ async def run_on_server(command: Command, guard: LeaseGuard, runner: RecoveryRun
     if step.get_operations(WriteOptionFile):
         return await runner.unless_cancelled(step, write_option_file(command, guard, node.agents))
     if runner.recovery.kind.reconciles and step.kind is not StepKind.UNDO:
+        if runner.recovery.kind is RecoveryKind.RECONCILE and step.kind is StepKind.CONFIGURE:
+            await _record_earlier_settings(runner)
         if (state := build_state_before_step(runner.machine.run.cluster, step)) is not None:
             await runner.repeat(lambda: node.consensus.set_durability_state(node.name, state))
         # A failover must not wait for a statement on a hung server. The end of this recovery aborts its sessions.
@@ -55,6 +58,14 @@ async def run_on_server(command: Command, guard: LeaseGuard, runner: RecoveryRun
         call = _run_guarded(command, guard, runner) if command.is_guarded else node.executor.execute(command, guard)
         return await runner.unless_cancelled(step, call)
     return await _run_guarded(command, guard, runner)
+
+
+async def _record_earlier_settings(runner: RecoveryRunner) -> None:
+    node, run = runner.node, runner.machine.run
+    if (state := build_state_with_earlier(run.situation().cluster)) is not None:
+        await runner.repeat(lambda: node.consensus.set_durability_state(node.name, state))
+        # Otherwise the next step would record changed values as the earlier ones.
+        run.continue_with(replace(run.cluster, remembered=state))
 
 
 async def _run_guarded(command: Command, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:

@@ -172,6 +172,7 @@ class RecoveryNode:
             restored=state.restored.get(cluster_id),
             option_files=state.option_files,
             starts=state.starts,
+            writable_starts=state.writable_starts,
             findings=state.findings,
             means=self._means,
         )

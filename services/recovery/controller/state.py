@@ -99,6 +99,8 @@ class NodeState:
     option_files: dict[InstanceKey, OptionFile] = field(default_factory=dict)
     """By server, the option file that its connected agent keeps for primacy; each change raises the version."""
     option_files_version: int = 0
+    writable_starts: dict[InstanceKey, str] = field(default_factory=dict)
+    """By server, why its agent has last expected a writable start, or "". It stays when the agent disconnects."""
     log_usage: dict[InstanceKey, LogUsage] = field(default_factory=dict)
     """The binary logs of the servers that have a low disk or a policy for them."""
     store_id: str | None = None
@@ -201,6 +203,13 @@ class NodeState:
             del self.option_files[server]
         else:
             self.option_files[server] = file
+            self._note_changed([Scope(instance=server)])  # The record keeps whether the next start is read-only.
+
+    def note_writable_start(self, server: InstanceKey, cause: str) -> None:
+        """Keep why an agent expects a writable start of its server; "" if it does not."""
+        if cause != self.writable_starts.get(server, ""):
+            self.writable_starts[server] = cause
+            self._note_changed([Scope(instance=server)])
 
     def note_other_group(self, cluster_id: str, other: OtherGroup | None) -> None:
         """Keep which other group acts on a cluster; None: none does."""

@@ -18,6 +18,7 @@ from services.recovery.core.model.operations import (
     SetBinlogFormat,
     SetChannelTimers,
     SetSemiSync,
+    SetVariables,
     StartReplica,
     StopReplica,
     Threads,
@@ -27,6 +28,7 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.servers.positions import has_applied_relay_log, has_received
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.model.steps.command import StepResult
+from services.recovery.core.procedures.safety.default_durability import FOR_THE_DISK
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.interpreter import await_replicating
@@ -36,10 +38,12 @@ from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import ServerTimeout
 from services.shared.mysql.privileges import INSERT_PLUGIN
 from services.shared.registry.durability import never_falls_back
+from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
 
 _TRIAL_COMMITS: Final = 20
+_USUAL_COMMITS: Final = 3
 _MAX_TRIAL_TIME: Final = timedelta(seconds=10)
 
 
@@ -62,6 +66,9 @@ def _send_operations(work: AnyWork) -> StepResult:
         raise StepFailed(risk, step.operations)
     for ending in step.get_operations(EndDegradation):  # Commits must not wait while a replica catches up.
         _await_receipt(work, ending.replicas)
+    usual_s = None
+    if {TimeCommits, SetVariables} <= set(map(type, step.operations)):
+        usual_s = min(_time_commit(work) for _ in range(_USUAL_COMMITS))
     for index, operation in enumerate(step.operations):
         if risk := _risk_to_relay_log(work, operation) or _risk_to_released_commits(work, operation):
             raise StepFailed(risk, step.operations[index:])
@@ -69,7 +76,7 @@ def _send_operations(work: AnyWork) -> StepResult:
             if isinstance(operation, ReleaseCommits) and not work.session.dialect.mariadb:
                 _commit_empty_transaction(work)
             elif isinstance(operation, TimeCommits):
-                _time_commits(work, operation)
+                _time_commits(work, operation, usual_s)
             elif isinstance(operation, ReleaseCommits):
                 end_waits_of_received_commits(work)
                 work.send_all((operation,), step.operations[index + 1 :])
@@ -142,23 +149,38 @@ def _await_receipt(work: AnyWork, replicas: Sequence[InstanceKey]) -> None:
                 raise StepFailed(f"{replica} has not received the whole binary log yet")
 
 
-def _time_commits(work: AnyWork, trial: TimeCommits) -> None:
-    """Return when commits have waited no longer than the limit for a replica, or raise `StepFailed`.
+def _time_commits(work: AnyWork, trial: TimeCommits, usual_s: float | None) -> None:
+    """Return when the settings of a step have added no more than the limit to a commit, or raise `StepFailed`.
 
-    The server's counters leave out the way from this node, and include the commits of applications. One fast sample is
-    enough: load delays some acknowledgements, and distance delays all. So the trial counts commits, not time: on an
-    overloaded host, a single sample can take a second.
+    The server's counters have the wait for a replica. They leave out the way from this node, and include the commits of
+    applications. One fast sample is enough: load delays some acknowledgements, and distance delays all. So the trial
+    counts commits, not time: on an overloaded host, a single sample can take a second.
+
+    Args:
+        usual_s: How long a commit took before the step enabled flushes, which no counter shows; None if it has not.
     """
+    enables_wait, is_replica_near = bool(work.command.step.get_operations(SetSemiSync)), False
     for _ in islice(polls(_MAX_TRIAL_TIME), _TRIAL_COMMITS):
         before = work.session.count_commit_waits()
-        if work.session.dialect.mariadb:
-            work.send_all((ReleaseCommits(),))
-        else:
-            _commit_empty_transaction(work)
+        commit_s = _time_commit(work)
         wait = work.session.count_commit_waits().average_since(before)
-        if wait is not None and wait <= trial.max_wait:
+        if enables_wait and (wait is None or wait > trial.max_wait):
+            continue
+        is_replica_near = True
+        if usual_s is None or commit_s - usual_s <= trial.max_wait.total_seconds():
             return
-    raise StepFailed(f"each commit would wait more than {trial.max_wait.total_seconds() * 1000:g} ms for a replica")
+    limit = f"each commit would wait more than {trial.max_wait.total_seconds() * 1000:g} ms"
+    raise StepFailed(f"{limit} {FOR_THE_DISK if is_replica_near else 'for a replica'}")
+
+
+def _time_commit(work: AnyWork) -> float:
+    """Log an event that changes nothing; return how many seconds that took, with the way from this node."""
+    begin_s = monotonic_s()
+    if work.session.dialect.mariadb:
+        work.send_all((ReleaseCommits(),))
+    else:
+        _commit_empty_transaction(work)
+    return monotonic_s() - begin_s
 
 
 def _commit_empty_transaction(work: AnyWork) -> None:

@@ -34,7 +34,7 @@ from services.recovery.health.group import restrict_advice_without_quorum
 from services.recovery.health.history import ClusterHistory
 from services.recovery.health.next_step import Installation, advise_next_step
 from services.recovery.health.own_stops import explain_own_stops
-from services.recovery.health.protection import add_missing_protection
+from services.recovery.health.protection import add_missing_flushes, add_missing_protection
 from services.recovery.health.replicas import list_replica_verdicts
 from services.recovery.health.routers import find_misrouted
 from services.recovery.health.sentences import Sentence
@@ -137,7 +137,7 @@ class Assessor:
             )
             refusals += tuple(find_disk_problems(server, report, state.log_usage.get(server.key), server_policy))
         refusals += (*find_missing_purge_grants(members, state.log_usage), *find_given_up_members(cluster))
-        ready = readiness.assess_failover_readiness(cluster, primary, policy, refusals, dry_run, reports)
+        ready = readiness.assess_failover_readiness(cluster, primary, policy, refusals, dry_run)
 
         analysed = complete_analysis_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
         harmless = [
@@ -150,6 +150,7 @@ class Assessor:
         if primary and shared.blindness is None:
             situation = Situation(cluster, primary.key, now)
             analysed = [add_missing_protection(cause, situation, history, refusals, earlier) for cause in analysed]
+            analysed = [add_missing_flushes(cause, situation, earlier) for cause in analysed]
         restore, is_routed = shared.restore_quorum, cluster_id not in self._evidence.withdrawn
         if published and restore is not None and not is_routed:
             analysed = [add_withdrawn_route(cause, published.endpoint, restore, earlier, now) for cause in analysed]

@@ -1,4 +1,4 @@
-"""Reports a cluster that does not have the default durability yet, with the cause and its remedy. Pure."""
+"""Reports a cluster that lacks the default durability or its flushes, with the cause and its remedy. Pure."""
 
 from __future__ import annotations
 
@@ -12,15 +12,23 @@ from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.operations import InstallSemiSync, TimeCommits
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepState
-from services.recovery.core.procedures.safety.default_durability import Obstacle, find_obstacle, needs_no_protection
+from services.recovery.core.procedures.safety.default_durability import (
+    FOR_THE_DISK,
+    Obstacle,
+    find_obstacle,
+    needs_no_protection,
+)
 from services.recovery.health.readiness import PRIVILEGES_MISSING
 from services.recovery.health.verdict import add_transition_time, build_problem, combine_problems, list_causes
 from services.shared.advice.advice import Advice, Cost, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto
+from services.shared.group_version import GroupVersion
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Durability, Mode
+from services.shared.topology.instance import responding
 
 NOT_PROTECTED: Final = "not-protected"
+NOT_FLUSHED: Final = "not-flushed"
 _UNDER_WAY: Final = Obstacle("primacy has not enabled semi-sync yet", Advice.of(WaitUntil("primacy has tried it")))
 
 
@@ -60,6 +68,25 @@ def add_missing_protection(
     return add_transition_time(condition, earlier, situation.now)
 
 
+def add_missing_flushes(durable: Condition, situation: Situation, earlier: Sequence[Condition]) -> Condition:
+    """Return `Durable` with the fact that a server under strict durability does not flush each commit."""
+    cluster = situation.cluster
+    if durable.type != Condition.TYPE_DURABLE or not cluster.policy.is_strict or needs_no_protection(situation):
+        return durable
+    servers = (server for server in responding(situation.servers) if not server.downtime)
+    unflushed = [server.key for server in servers if server.skips_flushes and not cluster.saved_flushing(server.key)]
+    if not unflushed:
+        return durable
+    if cluster.group_version < GroupVersion.V0_5:
+        advice = Advice.of(WaitUntil("the upgrade of the nodes is finished"))
+    else:
+        advice = by_hand(f"if this persists, see `primacy history`, and run `primacy preflight {unflushed[0]}`")
+    evidence = f"a power cut may lose writes, because {unflushed[0]} does not flush each commit"
+    problem = build_problem(durable.type, NOT_FLUSHED, evidence, advice, unflushed[0])
+    condition = combine_problems(durable.type, [*list_causes([durable]), problem], "")
+    return add_transition_time(condition, earlier, situation.now)
+
+
 def _find_missing_grant(refusals: Iterable[Condition]) -> Obstacle | None:
     missing = (refusal for refusal in refusals if refusal.reason == PRIVILEGES_MISSING)
     return next((Obstacle(refusal.evidence, advice_from_proto(refusal.advice)) for refusal in missing), None)
@@ -73,9 +100,14 @@ def _find_failed_trial(history: Sequence[Recovery]) -> Obstacle | None:
     step = next((step for step in steps if step.state is StepState.FAILED), None)
     if step is None:
         return None
-    if step.get_operations(TimeCommits):
+    if step.get_operations(TimeCommits) and step.error.endswith(FOR_THE_DISK):
+        accept = "accept the delay with `primacy policy set CLUSTER --durability strict --degrade-after 5s`"
+        return Obstacle(step.error, by_hand(f"give {step.instance} a faster disk, or {accept}"))
+    if step.get_operations(TimeCommits) and step.error.endswith("for a replica"):
         return Obstacle(step.error, by_hand(f"add a replica in the site of {step.instance}"))
     if step.get_operations(InstallSemiSync):
         cause = f"the semi-sync plugins could not be installed on {step.instance}"
         return Obstacle(cause, by_hand(f"add the plugins' files to the plugin_dir of {step.instance}"))
-    return Obstacle(f"semi-sync could not be set up on {step.instance} ({step.error})", by_hand("remove that cause"))
+    return Obstacle(
+        f"the durability could not be set up on {step.instance} ({step.error})", by_hand("remove that cause")
+    )

@@ -35,7 +35,6 @@ from services.recovery.core.procedures.safety.startup_options import is_ended_by
 from services.recovery.core.rules.advice.durability import advise_relocation_for_semi_sync
 from services.recovery.core.rules.advice.refusal import advise_refused_dry_run, why_refused
 from services.recovery.core.rules.decision.registry_gates import Closed
-from services.recovery.health.agents import Reports
 from services.recovery.health.encryption import check_encryption, check_keys_of_primary
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.replicas import check_for_ready_replica, find_server_problems
@@ -215,7 +214,6 @@ def assess_failover_readiness(
     policy: Policy,
     refusals: Iterable[Condition],
     dry_run: DryRun | None,
-    reports: Reports,
 ) -> Condition:
     """Return the condition `FailoverReady` of a cluster.
 
@@ -248,7 +246,7 @@ def assess_failover_readiness(
         )
     if primary is not None:
         problems[:0] = check_keys_of_primary(cluster, primary)
-        problems += (*find_server_problems(cluster, primary), *check_starts(cluster, primary, reports))
+        problems += (*find_server_problems(cluster, primary), *check_starts(cluster, primary))
     problems += check_encryption(cluster)
     for server in members:  # A drain takes a candidate or an acknowledging replica away, as its operator knows.
         if server.downtime is not None and server.downtime.is_drain:

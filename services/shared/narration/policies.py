@@ -31,8 +31,8 @@ _LOWER_DURABILITIES: Final = {
 _PRICES: Final = {
     Durability.ASYNC: "a failover may lose acknowledged writes; commits that wait now are acknowledged",
     Durability.SEMI_SYNC: "each commit takes a round trip to a replica; after a timeout, writes are unprotected",
-    Durability.STRICT: "each commit takes a round trip to a replica",
-    Durability.STRICT_CROSS_SITE: "each commit takes a round trip to a replica in another site",
+    Durability.STRICT: "each commit takes a flush to disk and a round trip to a replica",
+    Durability.STRICT_CROSS_SITE: "each commit takes a flush to disk and a round trip to a replica in another site",
 }
 
 

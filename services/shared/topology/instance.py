@@ -539,6 +539,13 @@ class Instance(Value, frozen=True):
         return settings is not None and is_flushing_each_commit(settings.flush_log_at_commit, settings.sync_binlog)
 
     @property
+    def skips_flushes(self) -> bool:
+        """Whether its settings were read, and a power cut could take commits from it."""
+        settings = self.settings
+        is_read = settings is not None and None not in (settings.flush_log_at_commit, settings.sync_binlog)
+        return is_read and not self.flushes_each_commit
+
+    @property
     def may_lack_gtid_mode(self) -> bool:
         """Whether it needs `gtid_mode = ON` to give each transaction a GTID, and is not known to have that."""
         return self.traits.has_gtid_mode and self.gtid_mode.upper() != "ON"

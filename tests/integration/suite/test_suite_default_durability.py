@@ -165,7 +165,7 @@ async def test_primary_that_primacy_opens_for_the_first_time_is_known_to_start_r
     fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB, options=OPTIONS)
     for server in fleet:
         await server.restart()  # The lab has set `read_only` by SQL.
-    async with suite_of(fleet, tmp_path) as suite:
+    async with suite_of(fleet, tmp_path, records_starts=False) as suite:
         shop = Shop(fleet, suite, Operator(suite, fleet))
         await shop.until(lambda: shop.operator.run("cluster name set {p} shop"))
         await shop.until(lambda: shop.operator.run("server read-only {p} off"))

@@ -166,7 +166,7 @@ async def test_strict_primary_that_starts_writable_is_reported_and_reopened_with
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB, semi_sync=True)
     p = fleet.primary
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True, records_starts=False) as suite:
         await suite.settled(fleet)
 
         async def has_readiness(reason: str) -> bool:

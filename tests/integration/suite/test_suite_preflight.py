@@ -69,7 +69,10 @@ async def test_strict_mariadb_is_healthy_only_with_the_printed_option_file(lab: 
         await server.shutdown()
         await server.start(*(f"--{name}={value}" for name, value in options))
 
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite, command_for(fleet, tmp_path, restart) as command:
+    async with (
+        suite_of(fleet, tmp_path, asynchronous=True, records_starts=False) as suite,
+        command_for(fleet, tmp_path, restart) as command,
+    ):
         operator = await named_shop(suite, fleet)
         output = await operator.run("preflight shop --apply --yes")
         assert "SET GLOBAL sync_binlog" not in output

@@ -21,7 +21,7 @@ from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.agent import agent_of, reports
 from lab.nodes.operator import Operator, named_shop, suite_of
-from lab.nodes.outcome import ended_of_kind, ended_recovery, is_strict_in_force
+from lab.nodes.outcome import await_protection, ended_of_kind, ended_recovery, is_strict_in_force
 from lab.nodes.suite import Suite
 from lab.supervised import supervised
 from lab.writer import Writer
@@ -106,20 +106,27 @@ def describe(recovery: pb.Recovery) -> str:
     return f"{recovery.start_time.ToDatetime():%T} {kind} {recovery.instance} {state} {recovery.error}{''.join(steps)}"
 
 
-async def make_strict(fleet: Fleet, suite: Suite, policy: str = DEGRADING) -> Shop:
+async def make_strict(fleet: Fleet, suite: Suite, policy: str = DEGRADING, *, may_fail_over: bool = True) -> Shop:
     writers = [
         Writer(tuple(fleet), first_id=number * 10**6, answer_timeout_s=60, pause_s=0.005) for number in (1, 2, 3)
     ]
     shop = Shop(fleet, suite, await named_shop(suite, fleet), writers)
     if policy:
         await shop.operator.run(f"policy set shop {policy} --reason test", within_s=90)
-    await shop.until(shop.is_in_sync)
+    await (shop.until(shop.is_in_sync) if may_fail_over else await_protection(suite))
     return shop
 
 
 @contextlib.asynccontextmanager
 async def shop_of(
-    lab: Lab, directory: Path, topology: str, flavor: Flavor, policy: str = DEGRADING, *, starts_writable: bool = False
+    lab: Lab,
+    directory: Path,
+    topology: str,
+    flavor: Flavor,
+    policy: str = DEGRADING,
+    *,
+    starts_writable: bool = False,
+    records_starts: bool = True,
 ) -> AsyncIterator[Shop]:
     """Yield a cluster whose MariaDB servers start without semi-sync, as they do without primacy's option file."""
     options = [] if starts_writable else ["--read-only=ON"]
@@ -127,8 +134,8 @@ async def shop_of(
     await fleet["p"].execute(
         "SET GLOBAL read_only = OFF", *rebuild_grants(fleet.credentials) if flavor is Flavor.MYSQL else ()
     )
-    async with suite_of(fleet, directory) as suite:
-        shop = await make_strict(fleet, suite, policy)
+    async with suite_of(fleet, directory, records_starts=records_starts) as suite:
+        shop = await make_strict(fleet, suite, policy, may_fail_over=records_starts)
         async with shop.writing():
             yield shop
 
@@ -300,7 +307,7 @@ async def test_primary_that_is_shut_down_under_writes_is_replaced(
 async def test_primary_that_may_start_writable_loses_nothing_with_the_option_file_of_its_agent(
     lab: Lab, tmp_path: Path
 ) -> None:
-    async with shop_of(lab, tmp_path, "p -> a b", Flavor.MARIADB, starts_writable=True) as shop:
+    async with shop_of(lab, tmp_path, "p -> a b", Flavor.MARIADB, starts_writable=True, records_starts=False) as shop:
         p, file = shop.fleet["p"], tmp_path / "p.cnf"
         await shop.reports(f"{p.endpoint} may start writable")
         status = await shop.status()
@@ -334,7 +341,7 @@ async def test_primary_that_may_start_writable_loses_nothing_with_the_option_fil
 
 @pytest.mark.mariadb
 async def test_observed_read_only_start_outlasts_a_switchover_and_the_node(lab: Lab, tmp_path: Path) -> None:
-    async with shop_of(lab, tmp_path, "p -> r", Flavor.MARIADB) as shop:
+    async with shop_of(lab, tmp_path, "p -> r", Flavor.MARIADB, records_starts=False) as shop:
         p, node = shop.fleet["p"], shop.suite.node(1)
         await shop.reports(f"{p.endpoint} may start writable")
         node.signal(signal.SIGSTOP)

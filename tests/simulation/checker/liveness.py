@@ -410,7 +410,8 @@ class Liveness:
             return False
         if by_agent:
             return True
-        if cluster.is_degraded:
+        may_start_writable = failed.release.mariadb and not failed.option_file.read_only
+        if cluster.is_degraded or may_start_writable:
             return False
         acknowledgers = standing.acknowledgers.items()
         if failed.shutdown_s and not any(replica.channel.idle_s > failed.shutdown_s for replica, _ in acknowledgers):

@@ -1,4 +1,4 @@
-"""Stops managing servers and clusters, and undoes the settings that rely on primacy."""
+"""Stops managing servers and clusters, and undoes the settings of primacy."""
 
 from __future__ import annotations
 
@@ -16,13 +16,10 @@ from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.cluster.situation import instance_of
 from services.recovery.core.model.errors import DeclarationRefused
+from services.recovery.core.model.operations import apply_all
 from services.recovery.core.model.servers.record import RecordUpdate
-from services.recovery.core.procedures.changes.release import (
-    describe_option_file,
-    describe_remaining_settings,
-    undo_option_file_operations,
-    undo_settings_operations,
-)
+from services.recovery.core.procedures.changes.release import describe_undo, plan_undo
+from services.recovery.core.procedures.safety.earlier_settings import build_released_state
 from services.recovery.core.rules.decision import declarations
 from services.recovery.core.rules.decision.declarations import Declaration
 from services.recovery.core.rules.decision.evidence import may_have_only_copy
@@ -33,6 +30,7 @@ from services.shared.narration.work import describe_forgetting
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InstanceUnknown
 from services.shared.runtime.pacing import poll_until
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
@@ -162,32 +160,39 @@ class Forgetting:
     async def release(
         self, stays_read_only: Mapping[InstanceKey, bool], terms: ReleaseTerms, *, dry_run: bool
     ) -> Released:
-        """List the server settings that rely on primacy, and undo them if `terms.undo_settings` is set.
-
-        Examples are a semi-synchronous wait without a timeout, and a persisted `read_only`.
+        """List the settings that primacy has made on servers, and undo them if `terms.undo_settings` is set.
 
         Args:
-            stays_read_only: The servers, and whether each must still start read-only.
+            stays_read_only: The servers, the primary first, and whether each must still start read-only.
 
         Raises:
             ObserveOnly, ChangeRefused, DeclarationRefused: A server that responds was not changed.
         """
-        effects, have_settings = list[str](), False
+        effects, have_settings, is_real = list[str](), False, terms.undo_settings and not dry_run
+        released = list[Instance]()  # As they are after their undo, which matters to that of their replicas.
         for key, read_only in stays_read_only.items():
             server = instance_of(self._state.snapshot, key)
             if key in self._state.snapshot.instances and not server.reading.has_failed:
                 server = await self._node.executor.read(server, settings=True)
-            cluster = self._node.cluster(server.cluster_id, self._state.snapshot)
-            if in_file := undo_option_file_operations(cluster, server, stays_read_only=read_only):
-                effects.append(describe_option_file(server, is_undone=terms.undo_settings))
-            if in_file or undo_settings_operations(server, stays_read_only=read_only):
-                have_settings = True
-                if terms.undo_settings and not dry_run:
-                    await self._records.change(
-                        ChangeRequest(ChangeKind.RELEASE_SERVER, key, read_only=read_only, owner=terms.owner)
-                    )
-            effects += describe_remaining_settings(server, stays_read_only=read_only, is_undone=terms.undo_settings)
+            cluster = self._node.cluster(server.cluster_id, self._state.snapshot).with_readings(released)
+            undo = plan_undo(cluster, server, stays_read_only=read_only)
+            have_settings |= undo.changes_server
+            if undo.changes_server and is_real:
+                await self._records.change(
+                    ChangeRequest(ChangeKind.RELEASE_SERVER, key, read_only=read_only, owner=terms.owner)
+                )
+            if server.responds:
+                released.append(apply_all(undo.operations, server))
+            effects += describe_undo(undo, server, stays_read_only=read_only, is_done=terms.undo_settings)
+        if is_real and released:
+            await self._store_release(released)
         return Released(effects, have_settings and not terms.undo_settings)
+
+    async def _store_release(self, released: Sequence[Instance]) -> None:
+        """Record that no durability is in force any more, if the primary is among the released servers."""
+        cluster, keys = self._node.cluster(released[0].cluster_id), {server.key for server in released}
+        if cluster.remembered.cluster_id and cluster.primary is not None and cluster.primary.key in keys:
+            await self._node.consensus.set_durability_state(self._node.name, build_released_state(cluster, keys))
 
     async def _until_unmonitored(self, keys: set[InstanceKey]) -> None:
         """Wait up to 1 s until forgotten servers leave the topology, so that they are not recorded again."""

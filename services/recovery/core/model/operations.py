@@ -10,6 +10,7 @@ In all methods, `before` is the state of the server before the operation. A docs
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -357,6 +358,17 @@ class PersistVariable(Operation, frozen=True, tag="PersistVariable"):
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return (dialect.set_persistent(self.name, self.value),)
+
+
+class SetVariables(Operation, frozen=True, tag="SetVariables"):
+    """Sets variables until the next restart. Needs `GroupVersion.V0_5`."""
+
+    values: dict[str, str]
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        if not all(re.fullmatch(r"\w+", word) for pair in self.values.items() for word in pair):
+            raise ValueError(f"not plain names and values: {self.values}")
+        return tuple(f"SET GLOBAL {name} = {value}" for name, value in self.values.items())
 
 
 class RelaxFlushing(Operation, frozen=True, tag="RelaxFlushing"):
@@ -825,6 +837,22 @@ class SetChannelTimers(Operation, frozen=True, tag="SetChannelTimers"):
     def discards_relay_log(self, before: Instance) -> bool:
         """Return whether both threads are stopped, because a change of the channel then deletes its relay log."""
         return not any(_get_running_threads(channel) for channel in before.channels if channel.name == self.channel)
+
+
+class RestoreChannelTimers(SetChannelTimers, frozen=True, tag="RestoreChannelTimers"):
+    """Undoes `SetChannelTimers`. Needs `GroupVersion.V0_5`."""
+
+    retry_count: int | None = None
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        word = dialect.source_word
+        options = [
+            f"{word}_HEARTBEAT_PERIOD = {self.heartbeat_period.total_seconds():.3f}",
+            f"{word}_CONNECT_RETRY = {self.connect_retry.total_seconds():.0f}",
+        ]
+        if self.retry_count is not None and not dialect.mariadb:
+            options.append(f"{word}_RETRY_COUNT = {self.retry_count:d}")
+        return *SetNetTimeout(self.net_timeout).sql(dialect), change_channel(dialect, self.channel, *options)
 
 
 class SetNetTimeout(Operation, frozen=True, tag="SetNetTimeout"):

@@ -14,6 +14,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import Situation, instance_of
 from services.recovery.core.model.operations import (
     EndDegradation,
@@ -24,6 +25,7 @@ from services.recovery.core.model.operations import (
     SetChannelTimers,
     SetReadOnly,
     SetSemiSync,
+    SetVariables,
     StartReplica,
     StopReplica,
     Threads,
@@ -38,7 +40,12 @@ from services.recovery.core.model.steps.configure import (
 )
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.safety.default_durability import is_on_trial, trial_step, with_default_on_trial
+from services.recovery.core.procedures.safety.default_durability import (
+    has_failed_trial,
+    is_on_trial,
+    trial_step,
+    with_default_on_trial,
+)
 from services.recovery.core.procedures.safety.degradation import (
     are_received_commits_waiting,
     find_replicas_nearly_in_sync,
@@ -55,6 +62,7 @@ from services.recovery.core.procedures.safety.durability import (
     imports_asynchronously,
     why_unattainable,
 )
+from services.recovery.core.procedures.safety.earlier_settings import find_earlier
 from services.recovery.core.procedures.safety.startup_options import (
     NET_TIMEOUT,
     build_durability_options,
@@ -64,6 +72,7 @@ from services.recovery.core.procedures.safety.startup_options import (
     get_writable_option_file,
     plan_file_update,
 )
+from services.recovery.core.procedures.safety.variables import find_missing_values
 from services.shared.mysql.option_file import option_lines
 from services.shared.registry.durability import NO_FALLBACK, are_commits_waiting, may_acknowledge, why_not_in_force
 from services.shared.registry.policy import MIN_LENIENT_TIMEOUT, Durability, Policy
@@ -199,9 +208,11 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
     1. The primary's wait for acknowledgements.
     2. The semi-sync plugins, then the acknowledgements of each replica, then the replicas' timers.
     3. The end of a degradation, and the release of the commits that waited while a replica reconnected.
-    4. The settings for the next start: persisted variables, or the agent's option file.
+    4. The other variables of strict durability, such as `sync_binlog`.
+    5. The settings for the next start: persisted variables, or the agent's option file.
 
     The default durability begins with the second item and its trial. The others follow only if that has passed.
+    Otherwise the replicas get their earlier settings back.
 
     A surplus replica may acknowledge now, and should not. It keeps acknowledging while too few others do, unless the
     primary does not wait, or must wait in any case.
@@ -229,13 +240,16 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
         yield _primary_wait_step(primary, primary_goal)
     if durability not in (None, Durability.ASYNC):
         yield from (_install_plugins_step(server) for server, _ in goals)
+    if is_on_trial(situation) and has_failed_trial(situation):
+        yield from (_restore_replica_step(situation.cluster, server) for server, _ in replicas)
+        return
     # Change one replica at a time. Replicas that stop acknowledging come last, so that commits continue.
     for server, goal in sorted(replicas, key=lambda entry: entry[0].key in surplus_keys):
         if server.key not in surplus_keys or has_enough or must_wait or not primary.semi_sync.source_enabled:
             yield _replica_semi_sync_step(server, goal)
     if is_on_trial(situation):
         if has_enough and primary.semi_sync.source_enabled is not None:
-            yield trial_step(primary)
+            yield trial_step(situation.cluster, primary)
         return
     if must_wait and primary.co_primary and primary.replicating:  # A switchover keeps this IO thread as it is.
         yield _replica_semi_sync_step(primary, SetSemiSync(replica=True))
@@ -247,6 +261,8 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
     may_be_stuck = has_reconnected or (durability is not None and are_received_commits_waiting(situation))
     if has_enough and primary.semi_sync.source_enabled and may_be_stuck and primary.writable:
         yield release_commits_step(primary)
+    if situation.policy.is_strict:
+        yield from (_durable_values_step(situation.cluster, server) for server, _ in goals)
     for server, goal in goals if durability is not None else ():
         is_reached = goal.source == bool(server.semi_sync.source_enabled)
         is_importing = server.key == primary.key and imports_asynchronously(situation.cluster)
@@ -261,6 +277,27 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
 
 def _configure_step(server: Instance, purpose: str, *operations: Operation, undo: Operations = ()) -> Step:
     return make_step(server, StepKind.CONFIGURE, operations, purpose=purpose, undo=undo)
+
+
+def _durable_values_step(cluster: Cluster, server: Instance) -> Step:
+    purpose, values = "set the variables that keep commits safe", find_missing_values(cluster, server)
+    if not values:
+        return _configure_step(server, purpose)
+    persist = [PersistOptions(values)] if dialect_of(server).persists_variables else []
+    return _configure_step(server, purpose, *persist, SetVariables(values))
+
+
+def _restore_replica_step(cluster: Cluster, replica: Instance) -> Step:
+    """Return the step that gives a replica the semi-sync settings that it had before a trial."""
+    purpose, earlier = "restore its semi-sync settings", find_earlier(cluster, replica)
+    if earlier is None or earlier.semi_sync is None:
+        return _configure_step(replica, purpose)
+    step = _replica_semi_sync_step(replica, SetSemiSync(replica=earlier.semi_sync.replica_enabled))
+    if earlier.semi_sync.source_enabled and replica.semi_sync.source_enabled is False:
+        is_harmless = (earlier.semi_sync.timeout or NO_FALLBACK) < NO_FALLBACK  # Its applier waits that long, once.
+        operations = (*step.operations, *([SetSemiSync(source=True)] if is_harmless else []))
+        return _configure_step(replica, purpose, *operations, undo=step.undo)
+    return replace(step, purpose=purpose)
 
 
 def _primary_wait_step(primary: Instance, goal: SetSemiSync) -> Step:
@@ -358,16 +395,21 @@ def timers_step(replica: Instance, policy: Policy, *, always: bool = False) -> S
         name: value for name, value in current_timers.items() if value and value <= getattr(wanted_timers, name)
     }
     is_done = not always and all(value is None or name in short_timers for name, value in current_timers.items())
-    discards_relay_log = replica.traits.discards_relay_log
+    if is_done:
+        return _configure_step(replica, purpose)
+    return change_timers_step(replica, purpose, altered(wanted_timers, channel=channel.name, **short_timers))
+
+
+def change_timers_step(replica: Instance, purpose: str, timers: SetChannelTimers) -> Step:
+    """Return the step that stops a channel, sets its timers, and starts it. It has no operations if that is unsafe."""
+    channel, discards_relay_log = replica.channels[0], replica.traits.discards_relay_log
     backlog = channel.applier_backlog or timedelta()
     has_backlog = discards_relay_log and (channel.sql_delay or backlog > _TIMERS.heartbeat_period)
-    if is_done or has_backlog or len(replica.channels) > 1 or not channel.replicating or channel.runs_until:
+    if has_backlog or len(replica.channels) > 1 or not channel.replicating or channel.runs_until:
         return _configure_step(replica, purpose)
     start = StartReplica(Threads.BOTH if discards_relay_log else Threads.IO)
     stops = (StopReplica(Threads.IO), *([StopReplica()] if discards_relay_log else []))
-    return _configure_step(
-        replica, purpose, *stops, altered(wanted_timers, channel=channel.name, **short_timers), start, undo=(start,)
-    )
+    return _configure_step(replica, purpose, *stops, timers, start, undo=(start,))
 
 
 def _list_required_options(situation: Situation) -> Iterator[tuple[Instance, Mapping[str, str]]]:

@@ -199,6 +199,10 @@ class Run:
             self._merged = self.snapshot, replace(self.cluster, snapshot=merged_snapshot)
         return Situation(self._merged[1], recovery.failed, self.now, recovery.kind, **(defaults | overrides))
 
+    def continue_with(self, cluster: Cluster) -> None:
+        """Replace the cluster, after this recovery has stored a part of it."""
+        self.cluster, self._merged = cluster, None
+
     def add_drift(self, server: Instance, drifts: Drifts) -> None:
         """Note that a server has drift. The intent of its catch-up or promotion stores that in the cluster record."""
         if drifts:

@@ -89,9 +89,9 @@ def build_first_members(unpublished_inputs: DecisionInput, record: ClusterRecord
 
 def _with_observed_starts(inputs: DecisionInput) -> DecisionInput:
     cluster = inputs.cluster
-    if not (cluster.starts and cluster.records_starts):
+    if not ((cluster.starts or cluster.option_files or cluster.writable_starts) and cluster.records_starts):
         return inputs
-    return inputs.with_members([cluster.with_observed_start(member) for member in cluster.members])
+    return inputs.with_members([cluster.with_next_start(member) for member in cluster.members])
 
 
 def _get_drift_and_errant(cluster: Cluster) -> dict[str, object]:

@@ -24,7 +24,7 @@ from services.recovery.core.model.cluster.drift import detect_local_write_drift,
 from services.recovery.core.model.cluster.means import NO_MEANS, Means
 from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.cluster.skips import has_unchecked_restart, may_have_skipped, may_hide_skip
-from services.recovery.core.model.cluster.starts import Start, with_start
+from services.recovery.core.model.cluster.starts import Start, with_agent_report, with_start
 from services.recovery.core.model.cluster.stops import STOPPED, find_threads_stopped_by_operator, has_stop_order
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.operations import NO_THREADS, Threads
@@ -32,7 +32,7 @@ from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.shared.group.record import Closure, EffectKind, SavedFlushing
 from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
-from services.shared.registry.policy import DEFAULT_POLICY, Policy
+from services.shared.registry.policy import DEFAULT_POLICY, LossRule, Policy
 from services.shared.replication.data_age import list_intermediates
 from services.shared.replication.readiness import Peers, Readiness, readiness_of
 from services.shared.topology.channel import ReplicationChannel, Upstream
@@ -69,6 +69,7 @@ class Cluster:
         leaving: Servers that a plan treats as out of service, although the record does not.
         option_files: The option file that primacy may write on each server that has a connected agent.
         starts: The last start of each MariaDB server that this node has observed, which the record may still lack.
+        writable_starts: Why the agent of a server expects its next start to be writable, or "".
         findings: The findings of analysis in the whole fleet, by server.
         means: The hooks, stores, routers and agents with which this node can recover the cluster.
     """
@@ -91,6 +92,7 @@ class Cluster:
     leaving: frozenset[InstanceKey] = frozenset()
     option_files: Mapping[InstanceKey, OptionFile] = field(default_factory=dict)
     starts: Mapping[InstanceKey, Start] = field(default_factory=dict)
+    writable_starts: Mapping[InstanceKey, str] = field(default_factory=dict)
     findings: Mapping[InstanceKey, Finding] = field(default_factory=dict)
     means: Means = NO_MEANS
 
@@ -308,12 +310,16 @@ class Cluster:
 
     @property
     def records_starts(self) -> bool:
-        """Whether the record keeps how MariaDB members start. Only strict durability depends on that."""
-        return self.policy.is_strict and self.group_version >= GroupVersion.V0_4
+        """Whether the record keeps how MariaDB members start. Only a policy that forbids a loss depends on that."""
+        return self.policy.loss_rule is LossRule.LOSSLESS and self.group_version >= GroupVersion.V0_4
 
-    def with_observed_start(self, member: Member) -> MemberRecord:
-        """Return a member's record with the start of its present process, if this node has observed that."""
-        return with_start(member.record, member.reading, self.starts.get(member.key))
+    def with_next_start(self, member: Member) -> MemberRecord:
+        """Return a member's record with all that this node knows about whether a MariaDB member starts read-only."""
+        record, server = with_start(member.record, member.reading, self.starts.get(member.key)), member.instance
+        if server is None or not server.traits.forgets_read_only:
+            return record
+        refutes = bool(self.writable_starts.get(member.key))
+        return with_agent_report(record, server, self.option_files.get(member.key), refutes=refutes)
 
     def _has_new_skip_trace(self, record: MemberRecord, server: Instance) -> bool:
         """Return whether a replica may have skipped a transaction, and neither the record nor a row check covers that.

@@ -3,7 +3,8 @@
 A server that starts writable acknowledges commits that no replica has, until primacy fences it. MariaDB has no
 `SET PERSIST`, and shows the startup value of `read_only` only until a statement sets it, as each promotion does. So
 there are two kinds of evidence: the option file that an agent keeps, and a start that a node has observed. The record
-keeps the latter. A server without evidence may start writable.
+keeps the result, because neither the server nor its agent responds after a power cut. A server without evidence may
+start writable.
 """
 
 from __future__ import annotations
@@ -35,6 +36,8 @@ def with_start(record: MemberRecord, server: Instance | None, start: Start | Non
     """Return a member's record with an observed start, if that is the start of its present process `server`."""
     if server is None or start is None or match_process(server, start.process) is not ProcessMatch.SAME:
         return record
+    if not start.is_read_only and has_started_writable(record, server):
+        return record  # An agent may have corrected the option file since that start was recorded.
     return replace(
         record, starts_read_only=start.is_read_only, writable_process=0 if start.is_read_only else start.process
     )
@@ -44,12 +47,23 @@ def has_started_writable(record: MemberRecord, server: Instance) -> bool:
     return match_process(server, record.writable_process) is ProcessMatch.SAME
 
 
-def will_start_read_only(record: MemberRecord, server: Instance, file: OptionFile | None) -> bool:
-    """Return whether there is evidence that the next start of a MariaDB server is read-only.
+def with_agent_report(
+    record: MemberRecord, server: Instance, file: OptionFile | None, *, refutes: bool
+) -> MemberRecord:
+    """Return a member's record with what its agent knows about the next start.
 
-    `file` is the option file of its agent. It needs no restart to count, because the next start reads it. It does not
-    count if the server has started writable despite it, as when the command line overrides it.
+    Args:
+        file: The option file of the agent. It needs no restart to count, because the next start reads it. It does not
+            count if the server has started writable despite it, as when the command line overrides it.
+        refutes: The agent has found that the next start would be writable.
     """
-    if file is None or file.options.get("read_only") != "ON":
-        return record.starts_read_only
-    return file.is_pending_restart("read_only") or not has_started_writable(record, server)
+    if refutes:
+        return replace(record, starts_read_only=False)
+    if file is None:
+        return record
+    was_writable = has_started_writable(record, server)
+    if "read_only" in file.options:
+        return replace(record, starts_read_only=file.is_pending_restart("read_only") or not was_writable)
+    if was_writable or "read_only" in file.installed:  # The line has left the file.
+        return replace(record, starts_read_only=False)
+    return record

@@ -79,8 +79,8 @@ class MemberRecord:
         server_id: The server ID of a MariaDB member whose UUID may be derived from another endpoint, otherwise 0. It
             lets every node recognize the member at its current endpoint.
         is_given_up: True if a purge has deleted binary logs that the member needs, and it has not replicated since.
-        starts_read_only: True if the last observed start of a MariaDB member was read-only; see `cluster/starts.py`.
-        writable_process: The process of that start if it was writable, or 0.
+        starts_read_only: True if there is evidence that a MariaDB member will start read-only; see `starts.py`.
+        writable_process: The process of its last observed start if that was writable, or 0.
     """
 
     server_uuid: str

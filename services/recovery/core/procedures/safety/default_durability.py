@@ -2,8 +2,8 @@
 
 No operator has asked for the default, so it must not cost writes. Commits depend on a replica only after three
 checks: of the servers (`find_obstacle`), of recovery's privileges (`list_needed_tasks`), and of the time that a commit
-waits (the *trial*). Until then the cluster is *not protected yet*, and a failover needs another proof that it loses
-nothing.
+waits for a replica and for the disk (the *trial*). Until then the cluster is *not protected yet*, and a failover needs
+another proof that it loses nothing.
 """
 
 from __future__ import annotations
@@ -13,17 +13,24 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model import advised
+from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import Situation
-from services.recovery.core.model.operations import SetSemiSync, TimeCommits, dialect_of
+from services.recovery.core.model.operations import Operation, SetSemiSync, SetVariables, TimeCommits, dialect_of
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.procedures.candidates.outcome import why_no_acknowledger
 from services.recovery.core.procedures.safety.durability import FIRST_SAFE_SEMI_SYNC, STOCK_TIMEOUT, why_unsupported
+from services.recovery.core.procedures.safety.earlier_settings import find_earlier
+from services.recovery.core.procedures.safety.variables import find_missing_values, variables_of
 from services.shared.advice.advice import Advice, by_hand
+from services.shared.mysql.durable_settings import DURABLE_SETTINGS
 from services.shared.mysql.privileges import Task
 from services.shared.topology.instance import Instance, responding
+from services.shared.topology.server import SemiSync
 
 MAX_COMMIT_WAIT: Final = timedelta(milliseconds=5)
 """The most that the default adds to a commit. With a replica 50 ms away, one hot row takes 17 commits a second."""
+FOR_THE_DISK: Final = "for the disk"
+"""The end of the error of a trial that has failed because of the flushes."""
 _TRIAL_TIMEOUT: Final = 4 * MAX_COMMIT_WAIT
 """The semi-sync timeout during the trial, and so the longest delay that the trial causes for an application."""
 
@@ -80,9 +87,7 @@ def is_on_trial(situation: Situation) -> bool:
     policy = situation.policy
     if not (policy.has_default_durability and policy.is_strict) or situation.cluster.remembered.strict:
         return False
-    semi_sync = situation.primary.semi_sync
-    # Where an operator has enabled semi-sync, commits wait already.
-    is_paid = bool(semi_sync.acknowledgement_count) and semi_sync.timeout != _TRIAL_TIMEOUT
+    is_paid = _waits_already(situation.primary) and not _find_slowing_values(situation.cluster, situation.primary)
     has_passed = any(step.state is StepState.DONE and step.get_operations(TimeCommits) for step in situation.steps)
     return not (is_paid or has_passed)
 
@@ -96,10 +101,33 @@ def list_needed_tasks(server: Instance) -> list[Task]:
     ]
 
 
-def trial_step(primary: Instance) -> Step:
-    """Return the step that times a few commits with a short semi-sync timeout, and then restores the settings."""
-    semi_sync = primary.semi_sync
-    timeout = STOCK_TIMEOUT if semi_sync.timeout in (None, _TRIAL_TIMEOUT) else semi_sync.timeout
-    restore = SetSemiSync(source=False, timeout=timeout)
-    operations = (SetSemiSync(source=True, timeout=_TRIAL_TIMEOUT), TimeCommits(MAX_COMMIT_WAIT), restore)
-    return make_step(primary, StepKind.CONFIGURE, operations, purpose="time a few commits", undo=(restore,))
+def trial_step(cluster: Cluster, primary: Instance) -> Step:
+    """Return the step that times a few commits with the default's settings, and then restores the present ones."""
+    changes, restores = list[Operation](), list[Operation]()
+    if not _waits_already(primary):
+        before, earlier = primary.semi_sync, find_earlier(cluster, primary)
+        if before.timeout == _TRIAL_TIMEOUT:  # A trial was interrupted.
+            before = earlier.semi_sync if earlier and earlier.semi_sync else SemiSync()
+        timeout = STOCK_TIMEOUT if before.timeout is None else before.timeout
+        changes.append(SetSemiSync(source=True, timeout=_TRIAL_TIMEOUT))
+        restores.append(SetSemiSync(source=bool(before.source_enabled), timeout=timeout))
+    if values := _find_slowing_values(cluster, primary):
+        changes.append(SetVariables(values))
+        restores.append(SetVariables({name: variables_of(primary)[name] for name in values}))
+    operations = (*changes, TimeCommits(MAX_COMMIT_WAIT), *restores)
+    return make_step(primary, StepKind.CONFIGURE, operations, purpose="time a few commits", undo=tuple(restores))
+
+
+def has_failed_trial(situation: Situation) -> bool:
+    """Return whether the running reconciliation has tried the default without success."""
+    return any(step.state is StepState.FAILED and step.get_operations(TimeCommits) for step in situation.steps)
+
+
+def _waits_already(primary: Instance) -> bool:
+    """Return whether commits wait for a replica because an operator has enabled semi-sync."""
+    return bool(primary.semi_sync.acknowledgement_count) and primary.semi_sync.timeout != _TRIAL_TIMEOUT
+
+
+def _find_slowing_values(cluster: Cluster, primary: Instance) -> dict[str, str]:
+    missing = find_missing_values(cluster, primary)
+    return {name: value for name, value in missing.items() if DURABLE_SETTINGS[name].slows_commits}

@@ -36,6 +36,7 @@ from services.recovery.core.procedures.safety.no_avoidable_loss import (
     find_hidden_by_own_writes,
     shows_waiting_commits,
 )
+from services.shared.group_version import GroupVersion
 from services.shared.mysql.extra_transactions import Has, Unknown
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.topology.drift import drift_text, why_loss_hidden
@@ -274,7 +275,26 @@ def _why_unproven(situation: Situation) -> str:
             f"{primary.key} may still be running, and commits without any replica"
             f" once its semi-sync timeout of {timeout.total_seconds():g} s has passed"
         )
+    elif may_return_writable(situation):
+        return f"{primary.key} may start writable, and would then acknowledge writes that no replica gets"
     return ""
+
+
+def may_return_writable(situation: Situation) -> bool:
+    """Return whether nothing keeps a failed MariaDB primary from taking writes after a restart.
+
+    Example:
+    1. db1 crashes. db2 has all its transactions, and is promoted.
+    2. systemd restarts db1, whose option file has neither `read_only` nor semi-sync.
+    3. Clients that still use db1 commit there until primacy has noticed it. Without the failover, these writes stay.
+    """
+    cluster, primary = situation.cluster, situation.primary
+    if situation.is_fenced or not primary.traits.forgets_read_only:
+        return False
+    if not cluster.records_starts or cluster.group_version < GroupVersion.V0_5:
+        return False
+    member = cluster.member_at(primary.key)
+    return member is None or not cluster.with_next_start(member).starts_read_only
 
 
 def describe_read_only_bypass(primary: InstanceKey, clients: Collection[str]) -> str:

@@ -15,9 +15,11 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.procedures.candidates.outcome import ReplicaSet, predict_outcome
+from services.recovery.core.procedures.safety.loss import may_return_writable
 from services.recovery.core.rules.advice import dry_runs, outage, rejoin, split_brain
 from services.recovery.core.rules.advice.divergence import advise_verification
 from services.recovery.core.rules.advice.replica import why_not_start
+from services.recovery.core.rules.advice.starts import advise_read_only_start
 from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.rules.decision.earlier_recoveries import find_last_attempt
@@ -164,6 +166,8 @@ def advise_refused_dry_run(situation: Situation, plan: Plan) -> Advice:
         return Advice.of(WaitUntil("the cluster is protected"))
     if situation.cluster.is_degraded:
         return by_hand("bring a replica back into service, and let it catch up")
+    if may_return_writable(situation):
+        return advise_read_only_start(situation.cluster, situation.primary)
     if advice := _advise_drifted_candidates(situation.cluster, plan):
         return advice
     if situation.policy.is_strict or situation.primary.semi_sync.source_enabled:

@@ -356,7 +356,19 @@ def test_server_that_may_import_starts_without_acknowledging() -> None:
 @pytest.mark.parametrize(("uptime", "is_promoted"), [(2 * MINUTE, True), (MINUTE / 2, False)])
 def test_waiting_commits_in_the_position_of_mariadb_are_no_loss(uptime: timedelta, is_promoted: bool) -> None:
     survivor = mariadb_replica("a", 99, semi_sync=ON, uptime=uptime, read_position=after(99))
-    assert bool(planned(committed(99), survivor, cluster=in_force("a")).successor) is is_promoted
+    assert bool(planned(committed(99), survivor, cluster=starting_read_only(in_force("a"))).successor) is is_promoted
+
+
+def starting_read_only(cluster: Cluster) -> Cluster:
+    return cluster.with_members([replace(member.record, starts_read_only=True) for member in cluster.members])
+
+
+def test_mariadb_primary_that_may_start_writable_is_not_replaced_once_the_upgrade_is_finished() -> None:
+    survivor = mariadb_replica("a", 99, semi_sync=ON, uptime=2 * MINUTE, read_position=after(99))
+    plan = planned(committed(99), survivor, cluster=in_force("a"))
+    assert plan.successor is None
+    assert "may start writable" in plan.refusal_reason
+    assert planned(committed(99), survivor, cluster=replace(in_force("a"), group_version=4)).successor
 
 
 def after(number: int) -> BinlogPosition:
