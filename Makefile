@@ -201,7 +201,7 @@ pools: setup default-lab ## Run the Go connector, and HikariCP behind HAProxy, t
 bench: setup default-lab ## Measure: make bench NAME=failover [RUNS=10]; without NAME, it lists the benchmarks and their options
 	@test -n "$(NAME)" || { printf '%s\n' "NAME=failover|alternatives|commits|node|compose|tls|idle|consensus|analysis|probe|gtid|fleet|fleet_file|routing|console|reads|availability|sites|planned|heal|verify" \
 	  "[RUNS=10] [PROFILE=small|stock|busy|large|backlog] [DURABILITY=strict] [AGENT=1] [BEFORE=commit]" \
-	  "[MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry|forwarder|upstream|start]" \
+	  "[MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry|forwarder|upstream|start|stock]" \
 	  "[INSTANCES=1000,3000] [BUSY=1] [CORES=0.5] [SWITCHOVERS=1600] [RTT_MS=20] [TIMEOUT_S=2] [SEED=1] [CELLS=pattern]" >&2; exit 2; }
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m $(if $(BEFORE),benchmarks.checkouts $(NAME),benchmarks.$(NAME))
 

@@ -17,6 +17,7 @@ from typing import Final
 from lab import Flavor
 from lab.errors import LabError
 from lab.sites.network import address
+from services.shared.mysql.durable_settings import safe_values_of
 from services.shared.runtime.security.enrollment import Invitation
 from tests.install.installation import PAGE, Installation, Layout, print_figures, stock_cluster
 from tests.install.machine import Machine, until_success
@@ -35,7 +36,12 @@ async def _install(installation: Installation) -> dict[str, object]:
     await installation.follow(commands[:first_join])
     await _make_mistakes(installation, commands[first_join].text)
     await installation.follow(commands[first_join:])
-    return await installation.check_result()
+    figures = await installation.check_result()
+    for server in installation.servers:  # Debian's options have none of these.
+        for name, value in safe_values_of(Flavor.MARIADB).items():
+            (row,) = await server.sql(f"SHOW GLOBAL VARIABLES LIKE '{name}'")
+            assert row["Value"] == value, (server, row)
+    return figures
 
 
 async def _make_mistakes(installation: Installation, join: str) -> None:

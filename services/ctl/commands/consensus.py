@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, TypedDict
@@ -17,11 +18,13 @@ from services.ctl.arguments import (
     parse_optional_span,
     parse_request_id,
 )
-from services.ctl.client import GET_STATUS, GROUP, HEALTH, CallFailed, Suite
+from services.ctl.client import GET_STATUS, GROUP, HEALTH, CallFailed, Suite, get_health
 from services.ctl.command import OptionGroup, command
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
 from services.ctl.text import line, strong
+from services.ctl.views.upgrade import list_protection_changes
+from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.runtime.clock import wall_now
 lazy from services.ctl.views.consensus import (
     changed_lines,
@@ -275,9 +278,21 @@ async def raise_version(
 ) -> None:
     """Activate a newer group version, once all members have been upgraded.
 
-    This cannot be undone: members that do not support it can no longer participate.
+    This cannot be undone: members that do not support it can no longer participate. It first lists the clusters whose
+    protection changes with that version. With --plan, it does so at any time during an upgrade.
     """
+    if (await session.suite.first(GET_STATUS)).group_version < MAX_GROUP_VERSION:
+        await _warn_of_changes(session.suite)
     request = pb.RaiseGroupVersionRequest(version=version, validate_only=plan)
     done = await session.suite.leader(GROUP.call(lambda stub: stub.RaiseGroupVersion, request))
     verb = "would use" if plan else "uses"
     session.show(lambda: [line(f"the group {verb} version ", strong(str(done.version)))], done)
+
+
+async def _warn_of_changes(suite: Suite) -> None:
+    """Write to the standard error, so that a script with `--output json` logs the list too."""
+    try:
+        changes = list(list_protection_changes((await get_health(suite, "")).clusters))
+    except CtlError as error:
+        changes = [f"the clusters whose protection changes could not be listed: {error}"]
+    sys.stderr.writelines(f"primacy: {change}\n" for change in changes)
