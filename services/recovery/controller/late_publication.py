@@ -1,5 +1,7 @@
 """Publishes a new primary after a replica has connected to it, so that clients cannot take its connection."""
 
+from __future__ import annotations
+
 import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
