@@ -176,3 +176,14 @@ async def test_primary_that_continues_after_its_failover_acknowledges_nothing(la
             health = await shop.says("never confirmed to a client", verdict=health_pb2.VERDICT_WARNING)
             assert health.story.nothing_lost or "no loss found" in str(health.story), health.story
         assert not await crowd.lost_ids(replica)
+
+
+@pytest.mark.mariadb
+async def test_log_that_discovery_may_not_read_proves_nothing(lab: Lab, tmp_path: Path) -> None:
+    async with protected_pair(lab, tmp_path, Flavor.MARIADB) as shop:
+        reader = shop.primary.credentials.reader.user
+        await shop.primary.execute("SET sql_log_bin = 0", f"REVOKE BINLOG MONITOR ON *.* FROM {reader}")
+        await shop.primary.execute(f"KILL USER {reader}")  # A session keeps its privileges.
+        await shop.says("unlogged-writes", "GRANT BINLOG MONITOR")
+        shop.primary.kill()
+        await shop.says(REFUSAL, "may not read")
