@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from lab.nodes.suite import SuiteNode
 
 
-async def record_read_only_starts(node: SuiteNode) -> bool:
-    """Record that each responding MariaDB primary will start read-only; return False if a record changed meanwhile."""
+async def record_read_only_starts(node: SuiteNode, *, is_new_group: bool) -> bool:
+    """Record that each MariaDB primary will start read-only; return False if that must be repeated."""
     instances = await node.instances()
     mariadb = {key: server for key, server in instances.items() if server.flavor == topology_pb2.FLAVOR_MARIADB}
     if not mariadb:
@@ -28,13 +28,13 @@ async def record_read_only_starts(node: SuiteNode) -> bool:
     records = (await anext(aiter(watch))).changed
     watch.cancel()
     status = await node.status()
-    if status.group_version < GroupVersion.V0_4:  # The record has no place for it, and no failover needs it.
-        return True
+    if status.group_version < GroupVersion.V0_4:  # The record has no place for it yet.
+        return not is_new_group  # A new group raises its version within a second, and one of an older release does not.
     tokens = [lease.fencing_token for lease in status.leases if lease.name == "recovery"]
     for record in records:
         primary = next((member for member in record.members if member.role == topology_pb2.ROLE_PRIMARY), None)
         server = mariadb.get(record.primary.endpoint)
-        if primary is None or server is None or primary.starts_read_only or not server.reading.last_check_valid:
+        if primary is None or server is None or primary.starts_read_only:
             continue
         if not tokens:
             return False
