@@ -1,5 +1,6 @@
 """Servers with the options of their distribution, under the default policy: made safe, and given back as they were."""
 
+import re
 from functools import partial
 
 import grpc
@@ -11,8 +12,10 @@ from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, is_read_only, named_shop, suite_of
 from lab.nodes.outcome import await_protection
+from lab.nodes.suite import Suite
 from lab.replication import is_replicating
 from lab.writer import Writer
+from services.shared.group_version import GroupVersion
 
 pytestmark = pytest.mark.timeout(300)
 both_flavors = pytest.mark.parametrize(
@@ -167,3 +170,20 @@ async def test_failed_trial_leaves_the_semi_sync_of_an_operator_as_it_was(lab, t
             await Operator(suite, fleet).run("cluster name set {p} shop")
             await status_with(Operator(suite, fleet), "more than 5 ms")
             await soon(is_unchanged, within=15)
+
+
+@pytest.mark.mariadb
+async def test_clusters_that_an_upgrade_changes_are_listed_before_it_is_finished(lab, tmp_path):
+    p, _ = fleet = await deploy(lab, Flavor.MARIADB)
+    settings = {"PRIMACY_CONSENSUS_MAX_GROUP_VERSION": str(GroupVersion.V0_4.value)}
+    async with Suite(fleet, tmp_path, nodes=1, settings=settings, records_starts=False) as suite:
+        operator = await named_shop(suite, fleet)
+
+        async def lists_both_changes():
+            output = await operator.run("node raise-version --plan")
+            assert re.search(rf"shop: {p.endpoint} starts writable.* no longer failed over .* To do: ", output), output
+            assert re.search(r"shop: \S+ does not flush each commit.* slows commits", output), output
+            return True
+
+        await soon(lists_both_changes)
+        assert await p.variable("sync_binlog") == "0"
