@@ -14,6 +14,7 @@ from pathlib import Path
 
 from primacy.recovery.v1 import (
     export_pb2_grpc,
+    node_report_pb2_grpc,
 )
 
 from services.recovery.api.export_server import EXPORT_SERVICE_NAME, ExportServicer
@@ -237,6 +238,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
             node_state, recovery.app.node.agents, connection, settings.export_dir, recovery.export_copies
         )
         export_pb2_grpc.add_ExportServiceServicer_to_server(exports, server.grpc)
+        node_report_pb2_grpc.add_ExportCopyServiceServicer_to_server(exports, server.grpc)
         port = server.listen_or_fail(settings.listen)
         await telemetry.listen()
         checks = LeaseChecks(recovery.holder, lambda: open_blocking_channel(settings.consensus_endpoint, settings))

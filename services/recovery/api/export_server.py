@@ -13,6 +13,8 @@ from typing import IO, Any, Final
 
 from primacy.recovery.v1 import export_pb2 as pb
 from primacy.recovery.v1 import export_pb2_grpc as pb_grpc
+from primacy.recovery.v1.node_report_pb2 import KeepExportRequest, KeepExportResponse
+from primacy.recovery.v1.node_report_pb2_grpc import ExportCopyServiceServicer
 
 from services.recovery.clients.export_copies import ExportCopies
 from services.recovery.controller.state import NodeState
@@ -29,7 +31,7 @@ EXPORT_SERVICE_NAME: Final = "primacy.recovery.v1.ExportService"
 _CHUNK: Final = 256 << 10
 
 
-class ExportServicer(pb_grpc.ExportServiceServicer):
+class ExportServicer(pb_grpc.ExportServiceServicer, ExportCopyServiceServicer):
     """Makes one export at a time, because decoding competes with recoveries for the interpreter."""
 
     def __init__(
@@ -104,9 +106,9 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
                 data = await asyncio.to_thread(file.read, _CHUNK)
                 yield pb.ExportErrantResponse(name=path.parent.name, file=path.name, data=data)
 
-    async def KeepExport(self, request: pb.KeepExportRequest, context: Any) -> pb.KeepExportResponse:
+    async def KeepExport(self, request: KeepExportRequest, context: Any) -> KeepExportResponse:
         await self._copies.fetch(key_from_request(request.instance, "instance"), request.saved, request.node)
-        return pb.KeepExportResponse()
+        return KeepExportResponse()
 
     async def _tail(self, server: InstanceKey, name: str) -> bytes:
         try:

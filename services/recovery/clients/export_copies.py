@@ -13,6 +13,8 @@ from typing import IO, Final
 import grpc
 from primacy.recovery.v1 import export_pb2 as pb
 from primacy.recovery.v1 import export_pb2_grpc as pb_grpc
+from primacy.recovery.v1.node_report_pb2 import KeepExportRequest
+from primacy.recovery.v1.node_report_pb2_grpc import ExportCopyServiceStub
 
 from services.recovery.export.errors import ExportFailed, Incomplete, as_export_failure
 from services.recovery.export.files import export_path, require_free_space
@@ -36,7 +38,7 @@ class ExportCopies:
 
     async def spread(self, server: InstanceKey, name: str) -> dict[str, str]:
         """Have the other nodes store an export of this node; return for each why it has not, or "" if it has."""
-        request = pb.KeepExportRequest(instance=str(server), saved=name, node=self._node)
+        request = KeepExportRequest(instance=str(server), saved=name, node=self._node)
         size = await in_thread(_measure_size, self._directory / name)
 
         async def ask(channel: grpc.aio.Channel | None) -> str:
@@ -44,7 +46,7 @@ class ExportCopies:
                 return "it does not respond"
             try:
                 timeout_s = _MIN_TIMEOUT_S + size / _MIN_BYTES_PER_S
-                await pb_grpc.ExportServiceStub(channel).KeepExport(request, timeout=timeout_s)
+                await ExportCopyServiceStub(channel).KeepExport(request, timeout=timeout_s)
             except grpc.aio.AioRpcError as error:
                 return parse_error(error).message or error.code().name
             return ""

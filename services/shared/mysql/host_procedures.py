@@ -61,7 +61,7 @@ def _list_creation(tasks_by_user: Mapping[str, Sequence[Task]]) -> list[str]:
     for user, tasks in tasks_by_user.items():
         grants: list[str] = []
         for grant in list_grant_expressions(f"{user}@{_ADDRESS}", tasks):
-            grants += (f"SET @statement = REPLACE({grant}, '{_ADDRESS}', the_address)", _REQUIRE_PRIMARY, *RUN)
+            grants += (f"SET @statement = REPLACE({grant}, {literal(_ADDRESS)}, the_address)", _REQUIRE_PRIMARY, *RUN)
         body.append(f"IF HEX(the_user) = HEX({literal(user)}) THEN\n{_as_block(grants)}END IF")
     return body
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
 from typing import Final
 
-from services.shared.mysql.dialect import ACCOUNTS_DATABASE, Dialect, literal
+from services.shared.mysql.dialect import ACCOUNTS_DATABASE, Dialect, identifier, literal
 from services.shared.mysql.dialect import account as quoted_account
 
 INSERT_PLUGIN: Final = "INSERT ON mysql.plugin"
@@ -67,7 +67,7 @@ _GLOBAL: Final = re.compile(r"^GRANT (?P<privileges>.+?) ON \*\.\* TO ", re.IGNO
 _INSERT_PLUGIN: Final = re.compile(
     r"^GRANT (.+, )?(INSERT|ALL PRIVILEGES)(, .+)? ON (\*\.\*|`mysql`\.(\*|`plugin`)) TO ", re.IGNORECASE
 )
-_CALL_PROCEDURES: Final = re.compile(rf"^GRANT EXECUTE ON `{ACCOUNTS_DATABASE}`\.\* TO ")
+_CALL_PROCEDURES: Final = re.compile(rf"^GRANT EXECUTE ON {identifier(ACCOUNTS_DATABASE)}\.\* TO ")
 _SYNONYMS: Final = {"REPLICA MONITOR": "SLAVE MONITOR", "REPLICATION REPLICA ADMIN": "REPLICATION SLAVE ADMIN"}
 _PARTS_OF_SUPER: Final = frozenset({
     "REPLICATION_SLAVE_ADMIN", "SYSTEM_VARIABLES_ADMIN", "CONNECTION_ADMIN", "BINLOG_ADMIN",

@@ -50,7 +50,7 @@ def protect(connection: MysqlConnection, statement: Statement, passwords: Sequen
     connection.query(
         "SET /*M!110200 block_encryption_mode = 'aes-128-ecb', */"  # noqa: S608
         f" @primacy_key = (SELECT UNHEX(LEFT({_digest_sql(key_salt)}, 32)) FROM {_own_hashes(connection.dialect)}"
-        f" WHERE {_digest_sql(check_salt)} = '{_digest(check_salt, stored)}' LIMIT 1)"
+        f" WHERE {_digest_sql(check_salt)} = {literal(_digest(check_salt, stored))} LIMIT 1)"
     )
     before, secret, after = statement.split_at_secret()
     encrypted = _encrypt(secret.encode(), bytes.fromhex(_digest(key_salt, stored)[:32]))

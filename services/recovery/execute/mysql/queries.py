@@ -255,9 +255,8 @@ _AS_STARTED: Final = (
     " FROM information_schema.SYSTEM_VARIABLES"
 )
 """MariaDB shows the value that it started with only until a statement changes it."""
-_OF_DURABILITY: Final = (
-    " WHERE LOWER(VARIABLE_NAME) REGEXP '^rpl_semi_sync_|read_only$|_net_timeout$"
-    f"|^(binlog_format|log_slave_updates|{'|'.join(DURABLE_SETTINGS)})$'"
+_OF_DURABILITY: Final = " WHERE LOWER(VARIABLE_NAME) REGEXP " + literal(
+    f"^rpl_semi_sync_|read_only$|_net_timeout$|^(binlog_format|log_slave_updates|{'|'.join(DURABLE_SETTINGS)})$"
 )
 
 

@@ -86,7 +86,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _A: "PreviewProxysql",
     },
     "primacy.recovery.v1.EventService": {_V: "WatchEvents"},
-    "primacy.recovery.v1.ExportService": {_A: "ExportErrant", _N: "KeepExport"},
+    "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
     "primacy.recovery.v1.ReportService": {_V: "GetReport"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},
     "primacy.recovery.v1.TopologyService": {
@@ -117,6 +117,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
 }
 _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.analysis.v1.VerdictService": {_V: "WatchVerdicts"},
+    "primacy.recovery.v1.ExportCopyService": {_N: "KeepExport"},
     "primacy.recovery.v1.ObservationService": {_N: "GetObservations"},
     "primacy.recovery.v1.NodeReportService": {_V: "GetNodeReport", _N: "CheckRouters DropRouter"},
     "primacy.recovery.v1.AgentService": {Role.AGENT: "Connect HandOver Rewind"},
