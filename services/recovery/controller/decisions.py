@@ -12,7 +12,12 @@ from typing import Final
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import ClusterCache
-from services.recovery.core.model.cluster.situation import as_read_before_primary, as_read_bottom_up, instance_of
+from services.recovery.core.model.cluster.situation import (
+    Situation,
+    as_read_before_primary,
+    as_read_bottom_up,
+    instance_of,
+)
 from services.recovery.core.model.cluster.starts import Start
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Plan, PlanRefusal
@@ -112,10 +117,16 @@ class Decisions:
             durability_differs,
             other_record=partial(state.member_of_other, cluster_id),
             gate_context=self._gate_context,
-            situation=partial(self._node.situation, automatic=True),
+            situation=self._situation,
             plan=self._plan,
             tails=self._node.agents.tails(),
         )
+
+    def _situation(self, server: InstanceKey) -> Situation:
+        """Return the input for planning, with the reading of a stalled primary that discovery cannot read."""
+        situation = self._node.situation(server, automatic=True)
+        answer = self._answers.get(server) if server in self._state.commit_stalls else None
+        return situation if answer is None else situation.with_readings([answer])
 
     def advice_for(self, cluster_id: str, problems: Sequence[Problem], waits: Sequence[Wait]) -> list[Advice]:
         """Return the advice for each problem of a cluster; `waits` are the blockers of its automatic actions."""

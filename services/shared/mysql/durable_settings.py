@@ -38,7 +38,20 @@ DURABLE_SETTINGS: Final[Mapping[str, DurableSetting]] = {
     "binlog_error_action": DurableSetting(
         "ABORT_SERVER", "the server stops if it cannot write its binary log", Flavor.MYSQL
     ),
+    # Each waiting commit keeps its thread. With the usual 500 ms, the session that would end the wait gets none.
+    "thread_pool_stall_limit": DurableSetting(
+        "10", "a thread pool adds a thread when a statement has run for 10 ms", Flavor.MARIADB, tuple("123456789")
+    ),
 }
+POOL_WITHOUT_ADMIN_PORT: Final = {"thread_handling": "pool-of-threads", "extra_port": "0"}
+"""Only a server with these values needs `thread_pool_stall_limit`."""
+
+
+def without_unused_variables(values: Mapping[str, str]) -> dict[str, str]:
+    """Return a server's variables without those of the thread pool, except a stall limit on which it depends."""
+    needs_stall_limit = POOL_WITHOUT_ADMIN_PORT.items() <= values.items()
+    unused = {*POOL_WITHOUT_ADMIN_PORT} if needs_stall_limit else {*POOL_WITHOUT_ADMIN_PORT, "thread_pool_stall_limit"}
+    return {name: value for name, value in values.items() if name not in unused}
 
 
 def safe_values_of(flavor: Flavor | None) -> dict[str, str]:

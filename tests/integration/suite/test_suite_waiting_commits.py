@@ -27,7 +27,6 @@ both_flavors = pytest.mark.parametrize(
 )
 MAX_CONNECTIONS = 40
 THREAD_POOL = ("--thread-handling=pool-of-threads", "--thread-pool-size=2")
-STARVED = pytest.mark.xfail(strict=True, reason="the reconciliation does not set thread_pool_stall_limit")
 
 
 @dataclass
@@ -147,9 +146,7 @@ async def is_full(server):
 
 
 @pytest.mark.mariadb
-@pytest.mark.parametrize(
-    "has_admin_port", [True, pytest.param(False, marks=STARVED)], ids=["admin-port", "no-admin-port"]
-)
+@pytest.mark.parametrize("has_admin_port", [True, False], ids=["admin-port", "no-admin-port"])
 async def test_wait_ends_on_a_server_with_a_thread_pool(lab, tmp_path, has_admin_port):
     with contextlib.ExitStack() as cleanup:
         options = THREAD_POOL
@@ -159,6 +156,10 @@ async def test_wait_ends_on_a_server_with_a_thread_pool(lab, tmp_path, has_admin
             options += (f"--extra-port={lease.port}", "--thread-pool-max-threads=12")
         async with protected(lab, tmp_path, Flavor.MARIADB, primary_options=options) as shop:
             primary, replica = shop.fleet
+            # By then, discovery has lost its session, and cannot log in again.
+            await shop.suite.set_policy(degrade_after=timedelta(seconds=8))
+            await shop.suite.caught_up()
+            assert await primary.variable("thread_pool_stall_limit") == ("500" if has_admin_port else "10")
             with shop.workers(primary) as crowd:
                 await shop.commits(crowd)
                 replica.stop()

@@ -48,7 +48,7 @@ from services.shared.mysql.binlog import listed_earlier_gtids
 from services.shared.mysql.commit_waits import committed_position
 from services.shared.mysql.dialect import MASK, SYSTEM_DATABASES, Dialect, Statement, identifier, literal
 from services.shared.mysql.dialect import account as quoted_account
-from services.shared.mysql.durable_settings import DURABLE_SETTINGS
+from services.shared.mysql.durable_settings import DURABLE_SETTINGS, POOL_WITHOUT_ADMIN_PORT, without_unused_variables
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.inspection import select_options
@@ -264,9 +264,14 @@ def read_configuration(session: SqlSession, instance: Instance) -> Instance:
     """Read the settings of the channels and of semi-sync, and the startup options, of a server that was just read."""
     dialect, settings = session.dialect, instance.settings or ServerSettings()
     with suppress(PrivilegeMissing, StatementFailed):  # MySQL 5.7 has no table of startup options.
-        names = (*DURABLE_SETTINGS, dialect.net_timeout_variable, "rpl_semi_sync_slave_kill_conn_timeout")
+        names = (
+            *DURABLE_SETTINGS,
+            *POOL_WITHOUT_ADMIN_PORT,
+            dialect.net_timeout_variable,
+            "rpl_semi_sync_slave_kill_conn_timeout",
+        )
         (rows,) = session.query(f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({', '.join(map(literal, names))})")
-        values = {str(row["Variable_name"]).lower(): str(row["Value"]) for row in rows}
+        values = without_unused_variables({str(row["Variable_name"]).lower(): str(row["Value"]) for row in rows})
         settings = replace(settings, variables=tuple(f"{name}={value}" for name, value in sorted(values.items())))
         if seconds := values.get(dialect.net_timeout_variable):
             settings = replace(settings, replica_net_timeout=reported_span(int(seconds)))

@@ -35,6 +35,7 @@ from services.shared.mysql.errors import InvalidResponse, MysqlError
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.value import altered
 
 _PATIENCE: Final = timedelta(minutes=5)
 """The longest wait for an answer. TCP keepalive still ends the session within seconds if the host has vanished."""
@@ -165,8 +166,13 @@ class ReserveSession:
 
     def read_server(self, known: Instance) -> Instance:
         """Read the server and its semi-sync state, or raise `MysqlError`."""
+        start_time = utc_now()
         with self._reading() as session:
-            return session.read_semi_sync(session.read_server(known))
+            server = session.read_semi_sync(session.read_server(known))
+        # It is dated like a probe, by its end. Otherwise each failed probe during a slow answer would supersede it.
+        now = utc_now()
+        times = {"last_attempted_check_time": now, "last_checked_time": now, "last_seen_time": now}
+        return altered(server, reading=altered(server.reading, latency=now - start_time, **times))
 
     @contextmanager
     def lend(self, token: int, borrower: SessionSlot) -> Iterator[MysqlSession | None]:

@@ -15,6 +15,8 @@ def choose_durable_values(cluster: Cluster, server: Instance) -> dict[str, str]:
     # Two sources that use one GTID domain would stop the applier.
     if cluster.upstreams or len(server.channels) > 1:
         values.pop("gtid_strict_mode", None)
+    if "thread_pool_stall_limit" not in variables_of(server):  # Only a reading of a server that needs it has it.
+        values.pop("thread_pool_stall_limit", None)
     return values
 
 
