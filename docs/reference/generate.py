@@ -147,7 +147,8 @@ def api_page() -> str:
     for file in sorted(public_files(), key=lambda file: file.name):
         for service in file.service:
             name = f"{file.package}.{service.name}"
-            lines += [f"## {name}\n", f"{comments[name]} See [{Path(file.name).name}](../../protos/{file.name}).\n"]
+            proto_link = f"[{Path(file.name).name}](../../protos/{file.name})"
+            lines += [f"## {name}\n", f"{_first_sentence(comments[name])} See {proto_link}.\n"]
             for method in service.method:
                 if f"{service.name}.{method.name}" in FOR_NODES:
                     continue
