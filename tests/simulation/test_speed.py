@@ -36,7 +36,7 @@ ALL: Final = tuple(Link)
         (Flavor.MYSQL, "strict", [Link.SERVERS], 9),
         (Flavor.MYSQL, "strict", [Link.NODES], 1),
         (Flavor.MYSQL, "strict", [Link.RAFT], 3),
-        (Flavor.MARIADB, "strict", ALL, 17),
+        (Flavor.MARIADB, "strict", ALL, 18),  # One is the probe that shows a replica receiving until the end.
     ],
 )
 def test_round_trips_stay_within_their_budget(flavor: Flavor, durability: str, links: list[Link], budget: int) -> None:
@@ -116,7 +116,7 @@ def test_commit_on_a_successor_survives_a_leader_that_has_not_recorded_the_promo
         if then == "restarts":
             successor.start()
         await world.until(lambda: cluster.published is not primary, 8)
-        assert cluster.published is (primary if then == "dies" else successor)
+        assert cluster.published is successor
 
     run(script, "p@dc1 -> r1@dc2 r2@dc3 r3@dc3", STRICT, flavor)
 

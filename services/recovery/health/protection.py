@@ -101,8 +101,11 @@ def _find_failed_trial(history: Sequence[Recovery]) -> Obstacle | None:
     if step is None:
         return None
     if step.get_operations(TimeCommits) and step.error.endswith(FOR_THE_DISK):
-        command = "`primacy policy set CLUSTER --durability strict --degrade-after 5s --reason WHY`"
-        return Obstacle(step.error, by_hand(f"give {step.instance} a faster disk, or accept the delay with {command}"))
+        remedy = by_hand(
+            f"give {step.instance} a faster disk, or accept the delay with"
+            " `primacy policy set CLUSTER --durability strict --degrade-after 5s --reason WHY`"
+        )
+        return Obstacle(step.error, remedy)
     if step.get_operations(TimeCommits) and step.error.endswith("for a replica"):
         return Obstacle(step.error, by_hand(f"add a replica in the site of {step.instance}"))
     if step.get_operations(InstallSemiSync):
