@@ -103,7 +103,8 @@ class World:
     async def crash(self, primary: LabInstance, *, is_power_cut: bool = False) -> None:
         """End a primary together with its agent, wait for its failover, and start the agent again."""
         self.agent.reboot()
-        if is_power_cut:
+        # While no replica receives, a crash of MariaDB looks like a shutdown, after which the failover is refused.
+        if is_power_cut or primary.flavor is Flavor.MARIADB:
             primary.vanish()
         primary.kill()
         await primary.shutdown()
@@ -336,6 +337,7 @@ async def test_a_commit_that_a_kill_has_completed_keeps_mariadb_out(lab: Lab, tm
             discovery.signal(signal.SIGSTOP)  # A probe that sees the commit prevents the failover.
             await _complete_by_kill(old)
             world.agent.reboot()
+            old.vanish()
             old.kill()
             discovery.signal(signal.SIGCONT)
             await world.crash(old)
@@ -388,6 +390,7 @@ async def test_a_commit_that_a_probe_has_seen_completed_by_a_kill_prevents_the_f
             await _complete_by_kill(old)
             await eventually(is_counted, within=30)
             world.agent.reboot()
+            old.vanish()
             old.kill()
         await world.command("setting", "set", "recoveries", "on", "--reason", "test")
 
