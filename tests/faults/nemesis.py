@@ -81,6 +81,8 @@ class Nemesis:
                 if reaction is Reaction.CANCEL_QUERIES:
                     spare.query(f"KILL QUERY {session_id}")
 
+        if reaction is Reaction.STOP_SERVER:  # After the partition: until then, its agent lets no client see its start.
+            self._undo.push_async_callback(self._checker.restart, primary)
         await self.inject(Fault(Action.CUT_SITE))
         await asyncio.sleep(_QUERY_TIMEOUT_S)
         self._note(f"{reaction} {primary}")
@@ -88,7 +90,7 @@ class Nemesis:
         await asyncio.gather(*(asyncio.to_thread(cancel, spare, session["id"]) for spare, session in pairs))
         if reaction is Reaction.STOP_SERVER:
             await primary.agent.before_stop(primary.pid)
-            await self.shut_down(primary)
+            await _stop(primary)
 
     async def inject(self, fault: Fault) -> bool:
         """Start a fault; return False if earlier faults have made that impossible."""
@@ -157,8 +159,7 @@ class Nemesis:
     async def shut_down(self, server: Server) -> None:
         self._mark_down(server)
         self._undo.push_async_callback(self._checker.restart, server)
-        server.signal(signal.SIGTERM)
-        await server.kill(after_s=_SHUTDOWN_S)  # As systemd does.
+        await _stop(server)
 
     async def hang(self, server: Server) -> None:
         self._mark_down(server)
@@ -376,3 +377,8 @@ class Nemesis:
     async def _command(self, line: str) -> None:
         result = await self._sites.command(line)
         self._note(f"primacy {line}: exit code {result.code} {result.err.strip()}")
+
+
+async def _stop(server: Server) -> None:
+    server.signal(signal.SIGTERM)
+    await server.kill(after_s=_SHUTDOWN_S)  # As systemd does.

@@ -1,4 +1,4 @@
-"""Under the default policy and without agents: a primary that has acknowledged commits without a replica."""
+"""Under the default policy, mostly without agents: a primary that has acknowledged commits without a replica."""
 
 import contextlib
 import signal
@@ -15,6 +15,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Crowd, Flavor, Lab, LabInstance
 from lab.accounts import rebuild_grants
 from lab.eventually import eventually
+from lab.nodes.agent import agent_of
 from lab.nodes.operator import Operator, suite_of
 from lab.nodes.outcome import is_strict_in_force, is_writable
 from lab.nodes.suite import Suite
@@ -155,6 +156,21 @@ async def test_shutdown_while_no_replica_receives_is_no_lossless_failure(lab: La
         await primary.start()
         await shop.says("clients may have seen committed")
         assert not await crowd.lost_ids(primary)
+
+
+@pytest.mark.mariadb
+async def test_agent_rescues_what_a_shutdown_has_acknowledged(lab: Lab, tmp_path: Path) -> None:
+    async with protected_pair(lab, tmp_path, Flavor.MARIADB) as shop:
+        primary, replica = shop.primary, shop.replica
+        await shop.operator.run("policy set fleet --durability strict --degrade-after 60s --reason test")
+        async with agent_of(shop.suite, tmp_path / "agent", primary):
+            with Crowd([primary], idle=100) as crowd:
+                await writes_on(shop, crowd)
+                await replica.execute("STOP SLAVE IO_THREAD")
+                await shop.until(lambda: crowd.waiting == 40)
+                await primary.shutdown()
+                await shop.until(lambda: is_writable(replica))
+        assert not await crowd.lost_ids(replica)
 
 
 async def has_failed_to_connect(replica: LabInstance) -> bool:
