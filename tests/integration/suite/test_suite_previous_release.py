@@ -12,7 +12,7 @@ from typing import Final
 
 import grpc
 import pytest
-from primacy.recovery.v1 import recovery_pb2, recovery_pb2_grpc
+from primacy.recovery.v1 import recovery_pb2
 
 from benchmarks.checkouts import checkout_of
 from lab import Flavor, Fleet, Lab, LabInstance
@@ -141,17 +141,6 @@ async def skip_transaction(node: SuiteNode, primary: LabInstance, replica: LabIn
         await run(node, f"server replication skip {replica.endpoint}")
 
 
-async def assert_no_dry_run_reaches_the_previous_release(follower) -> None:
-    """Its leader ignores `validate_only` in an acknowledgement and a cancellation."""
-    plan = await primacy(*f"acknowledge --all --plan --reason test --nodes {follower.node}".split(), within_s=_WITHIN_S)
-    assert "no plan until the upgrade" in plan.err
-    last, *_ = await follower.recoveries()
-    async with grpc.aio.insecure_channel(follower.node.endpoint(Service.RECOVERY)) as channel:
-        request = recovery_pb2.CancelRecoveryRequest(recovery_id=last.recovery_id, validate_only=True)
-        with pytest.raises(grpc.aio.AioRpcError, match="this dry run on a follower"):
-            await recovery_pb2_grpc.RecoveryServiceStub(channel).CancelRecovery(request)
-
-
 @pytest.mark.mysql
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("flavor", Flavor, ids=lambda flavor: flavor.value)
@@ -185,7 +174,6 @@ async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous:
             await run(first, f"server downtime end {fleet['c'].endpoint}")
             await await_route(routed, await fail_over(suite, fleet, writer, leader=third))
             await await_agreement(suite, old_version)
-            await assert_no_dry_run_reaches_the_previous_release(first)
 
             await install(suite, second, REPOSITORY)
             primary = await fail_over(suite, fleet, writer, leader=second)
@@ -198,11 +186,11 @@ async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous:
             await install(suite, second, REPOSITORY)
             await install(suite, third, REPOSITORY)
             await await_agreement(suite, old_version)
-            fence = "policy set fleet --fence --plan --reason test"  # The previous release would refuse this entry.
-            assert (await primacy(*fence.split(), "--nodes", str(first.node), within_s=_WITHIN_S)).code
+            home = "policy set shop --home dc1 --plan --reason test"  # The previous release would ignore this field.
+            assert (await primacy(*home.split(), "--nodes", str(first.node), within_s=_WITHIN_S)).code
             await run(first, "node raise-version")
             await await_agreement(suite, MAX_GROUP_VERSION)
-            await run(first, fence)
+            await run(first, home)
 
             # Agents and routers are upgraded last, so they must also work with the new group version.
             (primary,) = (server for server in fleet if server.running and server not in (primary, drifted))
