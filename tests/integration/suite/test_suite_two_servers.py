@@ -23,7 +23,7 @@ from lab.nodes.agent import agent_of
 from lab.nodes.operator import Operator, named_shop, suite_of
 from lab.nodes.outcome import counts_as_healthy, ended_recovery, is_writable
 from lab.nodes.suite import Suite
-from lab.sites import ASYNCHRONOUS, Layout, OptionFile, deploy, subnet
+from lab.sites import Layout, OptionFile, deploy, subnet
 from lab.sites.node import Api
 from lab.supervised import supervised
 from lab.writer import Writer
@@ -301,7 +301,7 @@ async def test_drain_suspends_semi_sync_that_an_operator_has_set_up(lab: Lab, tm
 
 
 async def test_smallest_installation_is_degraded_or_fails_over_but_never_both(flavor: Flavor) -> None:
-    layout = Layout("pair", "p@dc1 -> r@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY, fleet_policy=ASYNCHRONOUS)
+    layout = Layout("pair", "p@dc1 -> r@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY)
     async with deploy(layout) as sites:
         primary, replica = sites.servers
 
