@@ -106,11 +106,12 @@ format: setup ## Format the code
 	@$(BIN)/ruff format .
 	@$(BIN)/ruff check --fix .
 
-lint: setup breaking ## ruff, mypy --strict, import-linter, raw readings, deptry, buf, mdformat
+lint: setup breaking ## ruff, mypy --strict, import-linter, raw readings, imported tests, deptry, buf, mdformat
 	@echo "==> ruff"; $(BIN)/ruff format --check . && $(BIN)/ruff check .
 	@echo "==> mypy"; $(BIN)/mypy
 	@echo "==> import-linter"; $(BIN)/lint-imports .importlinter.toml
 	@echo "==> raw readings"; $(PYTHON) -m tests.ci.raw_readings
+	@echo "==> imported tests"; $(PYTHON) -m tests.ci.imported_tests
 	@echo "==> deptry"; $(BIN)/deptry services
 	@echo "==> buf lint"; cd protos && ../$(BIN)/buf lint
 	@echo "==> mdformat"; $(BIN)/mdformat --check $(WRITTEN_PAGES) || { echo "run: make docs" >&2; exit 1; }

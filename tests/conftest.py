@@ -24,6 +24,11 @@ settings.register_profile("search", _SEARCH)  # For `make search`.
 settings.register_profile("fixed", _SEARCH, derandomize=True)
 settings.load_profile("fixed")
 
+# `eventually` reports the failed assertion of such a helper, which says nothing without its values.
+pytest.register_assert_rewrite(
+    "tests.support.suite", "tests.simulation.scripts", "tests.simulation.script_steps", "tests.simulation.screens"
+)
+
 os.environ[CONFIG_VARIABLE] = ""  # primacy may be installed on this machine.
 gc.disable()
 

@@ -17,7 +17,7 @@ from services.shared.topology.server import Flavor
 from services.shared.topology.value import altered
 from tests.simulation.comparer import ModelComparer
 from tests.simulation.fleet import Fleet
-from tests.simulation.test_promises import THREE, run
+from tests.simulation.scripts import THREE, run
 from tests.support.recovery.comparison import comparer_of, instance_of
 from tests.support.recovery.lab_world import insert
 

@@ -16,8 +16,8 @@ from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
 from tests.simulation.model.session import Account, Session
 from tests.simulation.promises import health_of
-from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_stories import fail, follow_advice
+from tests.simulation.script_steps import fail, follow_advice
+from tests.simulation.scripts import STRICT, THREE, run
 
 
 async def insert_duplicate(fleet: Fleet, replica: Server) -> None:

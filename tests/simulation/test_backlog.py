@@ -17,7 +17,8 @@ from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Scenario
-from tests.simulation.test_roles import SEMI_SYNC, drift, inject, recoveries, recovery_node, restart_nodes, run, wait
+from tests.simulation.script_steps import drift, inject, recoveries, recovery_node, restart_nodes, run, wait
+from tests.simulation.scripts import SEMI_SYNC
 
 
 async def no_fault(fleet: Fleet, candidate: Server) -> None:

@@ -14,9 +14,8 @@ from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Day, draw
-from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_roles import leader, recoveries, wait
-from tests.simulation.test_routine_work import takes_writes
+from tests.simulation.script_steps import leader, recoveries, takes_writes, wait
+from tests.simulation.scripts import STRICT, THREE, run
 
 POLICY = "--purge-logs-older-than 1s"
 DISK_BYTES = 150_000

@@ -9,7 +9,7 @@ import pytest
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
-from tests.simulation.test_promises import STRICT, run
+from tests.simulation.scripts import STRICT, run
 
 CHAIN = "p@dc1 -> r1@dc2(r2@dc3)"
 

@@ -9,8 +9,8 @@ import pytest
 from services.shared.runtime.config.nodes import Service
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import is_promising
-from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_two_servers import DEGRADING, PAIR, next_write_s
+from tests.simulation.script_steps import next_write_s
+from tests.simulation.scripts import DEGRADING, PAIR, STRICT, THREE, run
 
 
 def step_clocks(fleet: Fleet, step_s: float) -> None:

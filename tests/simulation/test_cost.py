@@ -12,9 +12,9 @@ from primacy.recovery.v1 import fleet_pb2
 
 from services.ctl.client import FLEET
 from tests.simulation.fleet import Fleet
-from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_roles import run as succeed
-from tests.simulation.test_roles import wait
+from tests.simulation.script_steps import run as succeed
+from tests.simulation.script_steps import wait
+from tests.simulation.scripts import STRICT, THREE, run
 
 pytestmark = pytest.mark.quick
 

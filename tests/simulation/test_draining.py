@@ -9,7 +9,7 @@ import pytest
 from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
-from tests.simulation.test_promises import THREE, run
+from tests.simulation.scripts import THREE, run
 
 _MAX_HOLD_S = 6.1
 """The default drain, and the way of its announcement."""

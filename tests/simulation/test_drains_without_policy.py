@@ -14,8 +14,8 @@ from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Scenario
-from tests.simulation.test_roles import recoveries, restart_nodes, run, wait
-from tests.simulation.test_stories import fail, status
+from tests.simulation.screens import status
+from tests.simulation.script_steps import fail, recoveries, restart_nodes, run, wait
 
 pytestmark = pytest.mark.parametrize("flavor", Flavor)
 

@@ -17,9 +17,9 @@ from tests.simulation.operators import is_whole
 from tests.simulation.promises import health_of, is_promising
 from tests.simulation.rewind import STEPS
 from tests.simulation.scenario import Event
-from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_roles import inject, recoveries, restart_nodes, roles, wait
-from tests.simulation.test_stories import fail, status
+from tests.simulation.screens import status
+from tests.simulation.script_steps import fail, inject, recoveries, restart_nodes, roles, wait
+from tests.simulation.scripts import STRICT, THREE, run
 
 
 async def return_with_surplus(fleet: Fleet) -> None:

@@ -4,7 +4,7 @@ import asyncio
 from datetime import timedelta
 
 from services.shared.runtime.clock import wall_now
-from tests.simulation.test_promises import STRICT, THREE, run
+from tests.simulation.scripts import STRICT, THREE, run
 
 
 async def lose_and_rejoin(fleet, server) -> None:

@@ -14,10 +14,9 @@ from tests.faults.plan import Action, Agents
 from tests.simulation.fleet import Fleet
 from tests.simulation.node import Node
 from tests.simulation.promises import health_of, is_promising
-from tests.simulation.test_maintenance import PAIR, STRICT, writes_resume
-from tests.simulation.test_promises import run
-from tests.simulation.test_roles import inject, recoveries, remove_channel, roles, set_read_only, wait
-from tests.simulation.test_stories import status
+from tests.simulation.screens import status
+from tests.simulation.script_steps import inject, recoveries, remove_channel, roles, set_read_only, wait, writes_resume
+from tests.simulation.scripts import DEGRADING, PAIR, run
 
 
 def story_on(node: Node) -> health_pb2.Story:
@@ -69,7 +68,7 @@ def test_writes_continue_until_the_hosts_return_and_all_heals(flavor: Flavor) ->
         assert [recovery.options.reason for recovery in recoveries(fleet, RecoveryKind.DEGRADE)] == ["test"]
         assert not recoveries(fleet, RecoveryKind.FENCE)
 
-    run(script, PAIR, STRICT, flavor)
+    run(script, PAIR, DEGRADING, flavor)
 
 
 def test_withdrawn_route_counts_as_stopped_writes() -> None:
@@ -103,7 +102,7 @@ def test_primary_is_not_forced_against_the_evidence() -> None:
         assert not await force(fleet)
         assert f"{replica.key} is writable" in fleet.workstation.refusal
 
-    run(script, PAIR, STRICT)
+    run(script, PAIR, DEGRADING)
 
 
 def test_primary_that_dies_with_forced_writes_is_not_replaced() -> None:
@@ -120,7 +119,7 @@ def test_primary_that_dies_with_forced_writes_is_not_replaced() -> None:
         await wait(fleet, 30)
         assert (cluster.is_degraded, cluster.published) == (True, primary)
 
-    run(script, PAIR, STRICT)
+    run(script, PAIR, DEGRADING)
 
 
 @pytest.mark.parametrize(("flavor", "crashes"), [(Flavor.MYSQL, False), (Flavor.MARIADB, True)])
@@ -149,4 +148,4 @@ def test_wrong_operator_gets_a_split_brain_with_both_histories(flavor: Flavor, c
         assert old.variables.read_only
         assert own_rows <= old.data.rows
 
-    run(script, PAIR, f"{STRICT} --rebuild-automatically", flavor, agents=Agents.ALL if crashes else Agents.NONE)
+    run(script, PAIR, f"{DEGRADING} --rebuild-automatically", flavor, agents=Agents.ALL if crashes else Agents.NONE)

@@ -11,11 +11,9 @@ from services.shared.topology.server import Flavor
 from tests.faults.plan import Agents
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import health_of, is_promising
-from tests.simulation.test_promises import run
-from tests.simulation.test_roles import recoveries, wait
+from tests.simulation.script_steps import recoveries, wait, writes_resume
+from tests.simulation.scripts import DEGRADING, PAIR, run
 
-PAIR = "p@dc1 -> r1@dc2"
-STRICT = "--durability strict --degrade-after 5s"
 MODES = {
     "server": "server downtime begin p.dc1:3306 --for 2h",
     "cluster": "cluster downtime begin {cluster} --for 2h",
@@ -27,12 +25,6 @@ MODES = {
 async def enter(fleet: Fleet, mode: str) -> None:
     assert await fleet.workstation.run(MODES[mode].format(cluster=fleet.clusters[0].cluster_id) + " --reason test")
     await asyncio.sleep(1)
-
-
-async def writes_resume(fleet: Fleet, within_s: float) -> bool:
-    cluster, start_s = fleet.clusters[0], fleet.world.now_s
-    fleet.checker.on_fault()
-    return await fleet.world.until(lambda: cluster.routed_s > start_s + 0.01, within_s)
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -54,7 +46,7 @@ def test_writes_outlast_a_restart_of_each_server(mode: str) -> None:
         assert await writes_resume(fleet, 10)
         assert not recoveries(fleet, RecoveryKind.DEAD_PRIMARY)
 
-    run(script, PAIR, STRICT, Flavor.MARIADB if mode == "cluster" else Flavor.MYSQL, node_count=1)
+    run(script, PAIR, DEGRADING, Flavor.MARIADB if mode == "cluster" else Flavor.MYSQL, node_count=1)
 
 
 def test_downtime_accepts_a_stopped_primary_but_not_a_running_one_without_writes() -> None:
@@ -69,7 +61,7 @@ def test_downtime_accepts_a_stopped_primary_but_not_a_running_one_without_writes
         assert await fleet.world.until(lambda: health_of(fleet).verdict == health_pb2.VERDICT_CRITICAL, 30)
         assert health_of(fleet).story.now.startswith("writes FAIL")
 
-    run(script, PAIR, f"{STRICT} --no-reopen-restarted-primary", node_count=1)
+    run(script, PAIR, f"{DEGRADING} --no-reopen-restarted-primary", node_count=1)
 
 
 def test_waiting_commits_are_critical_in_a_downtime() -> None:
@@ -97,7 +89,7 @@ def test_lossless_failovers_are_delayed_by_earlier_ones_and_never_blocked() -> N
         cluster.rightful.kill()  # A refused connection needs no timeout.
         assert await writes_resume(fleet, 3)
 
-    run(script, "p@dc1 -> r1@dc2 r2@dc2", STRICT, node_count=1)
+    run(script, "p@dc1 -> r1@dc2 r2@dc2", DEGRADING, node_count=1)
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -134,4 +126,4 @@ def test_servers_are_not_released_in_an_outage() -> None:
         assert await fleet.workstation.run("setting set recoveries on")
         assert await writes_resume(fleet, 10)
 
-    run(script, PAIR, STRICT, node_count=1)
+    run(script, PAIR, DEGRADING, node_count=1)

@@ -15,16 +15,8 @@ from tests.simulation.operators import recommended
 from tests.simulation.promises import health_of
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Scenario
-from tests.simulation.test_roles import (
-    READ_ONLY,
-    leader,
-    remove_channel,
-    restart_nodes,
-    roles,
-    run,
-    set_read_only,
-    wait,
-)
+from tests.simulation.script_steps import leader, remove_channel, restart_nodes, roles, run, set_read_only, wait
+from tests.simulation.scripts import READ_ONLY
 from tests.support.advice import changes_of
 
 SPLIT, RESET = "cluster split", "server replication reset"

@@ -6,45 +6,18 @@ import asyncio
 from functools import partial
 
 import pytest
-from primacy.recovery.v1 import health_pb2, planned_work_pb2
+from primacy.recovery.v1 import planned_work_pb2
 
 from lab.topology import InstanceSpec
 from services.shared.runtime.clock import until_tick_s
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
-from tests.simulation.model.differences import RELEASES
 from tests.simulation.promises import health_of
-from tests.simulation.test_promises import STRICT, THREE, run
+from tests.simulation.script_steps import upgrade, watch_alarms
+from tests.simulation.scripts import STRICT, THREE, run
 
 pytestmark = pytest.mark.quick
-
-
-def watch_alarms(fleet: Fleet) -> list[str]:
-    """Return a list that receives the problems of every verdict that is an alarm."""
-    alarms: list[str] = []
-
-    async def watch() -> None:
-        while True:
-            await asyncio.sleep(0.5)
-            if (health := health_of(fleet)).verdict > health_pb2.VERDICT_PENDING:
-                alarms.extend(cause.evidence for cause in health.conditions if cause.type == health.cause)
-
-    fleet.world.spawn(watch())
-    return alarms
-
-
-async def upgrade(fleet: Fleet, serviced: list[str], key: InstanceKey) -> None:
-    server = fleet.world.server_at(key)
-    assert server is not None
-    assert server is not fleet.clusters[0].published
-    serviced.append(server.host)
-    fleet.checker.on_fault()
-    await server.shut_down()
-    await asyncio.sleep(8)
-    server.release = RELEASES[server.release.flavor][-1]
-    server.start()
-    fleet.checker.on_fault()
 
 
 @pytest.mark.parametrize(

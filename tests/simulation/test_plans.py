@@ -26,9 +26,9 @@ from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.nemesis import Action
 from tests.simulation.promises import health_of
-from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_roles import inject, recoveries, recovery_node, wait
-from tests.simulation.test_roles import run as succeed
+from tests.simulation.script_steps import inject, recoveries, recovery_node, wait
+from tests.simulation.script_steps import run as succeed
+from tests.simulation.scripts import STRICT, THREE, run
 
 pytestmark = pytest.mark.quick
 

@@ -3,54 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
-from lab.sites import Layout, OptionFile, SemiSync
+from lab.sites import SemiSync
 from services.ctl.client import RECOVERY
 from services.shared.advice.convert import advice_from_proto
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import condition_of, health_of, is_promising, kill_as_announced
-from tests.simulation.rounds import play
-from tests.simulation.scenario import Scenario
+from tests.simulation.scripts import STRICT, THREE, run
 from tests.support.advice import changes_of
 
 pytestmark = pytest.mark.quick
 
-STRICT = "--durability strict"
-THREE = "p@dc1 -> r1@dc2 r2@dc3"
 DELAYED = "p@dc1 -> r1@dc2 r2@dc3{delay=3600}"
-
-
-def _is_rehearsed(fleet: Fleet) -> bool:
-    verdicts = (node.recovery.health.clusters.values() for node in fleet.nodes if node.recovery)
-    conditions = (condition for clusters in verdicts for cluster in clusters for condition in cluster.conditions)
-    return all(condition.status != Condition.STATUS_UNKNOWN for condition in conditions)
-
-
-def run(
-    script: Callable[[Fleet], Awaitable[None]],
-    topology: str,
-    policy: str = "",
-    flavor: Flavor = Flavor.MYSQL,
-    semi_sync: SemiSync = SemiSync.OFF,
-    **features: Any,
-) -> None:
-    """Run a script on a settled cluster; neither the checker nor the script may find a fault."""
-    layout = Layout("scripted", topology, flavor, semi_sync, OptionFile.ALL_READ_ONLY, fleet_policy=policy)
-
-    async def settled(fleet: Fleet) -> None:
-        await asyncio.sleep(3)
-        assert await fleet.world.until(lambda: _is_rehearsed(fleet), 60)
-        await script(fleet)
-
-    outcome = play(Scenario(1, layout, **features), script=settled)
-    assert not outcome.violations, outcome.report()
 
 
 @pytest.mark.parametrize("flavor", Flavor)

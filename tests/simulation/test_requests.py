@@ -16,8 +16,8 @@ from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
-from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_roles import leader, recoveries, recovery_node, remove_channel, set_read_only, wait
+from tests.simulation.script_steps import leader, recoveries, recovery_node, remove_channel, set_read_only, wait
+from tests.simulation.scripts import STRICT, THREE, run
 
 
 async def _begin_adoption(fleet: Fleet, server: Server) -> asyncio.Task[bool]:

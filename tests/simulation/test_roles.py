@@ -11,10 +11,9 @@ from typing import Any
 import pytest
 from primacy.recovery.v1 import health_pb2
 
-from lab.sites import Layout, OptionFile, SemiSync
+from lab.sites import Layout, OptionFile
 from lab.topology import InstanceSpec
 from services.consensus.core.state.journal import MAX_CLOSED
-from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import NO_BLOCK
 from services.recovery.core.model.operations import SetOfflineMode, SetReadOnly
 from services.recovery.core.model.recovery import Recovery
@@ -27,19 +26,29 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Action, Fault
 from tests.simulation.fleet import Fleet
-from tests.simulation.model.server import Origin, Server
+from tests.simulation.model.server import Server
 from tests.simulation.model.session import Account, Session, connect
-from tests.simulation.nemesis import Nemesis
-from tests.simulation.node import Backup, Node
+from tests.simulation.node import Backup
 from tests.simulation.promises import health_of
 from tests.simulation.rounds import Script, play
 from tests.simulation.scenario import Day, Event, Scenario
-from tests.simulation.test_promises import STRICT, THREE
-from tests.simulation.test_stories import follow_advice
+from tests.simulation.script_steps import (
+    drift,
+    follow_advice,
+    inject,
+    leader,
+    recoveries,
+    recovery_node,
+    remove_channel,
+    restart_nodes,
+    roles,
+    run,
+    set_read_only,
+    wait,
+)
+from tests.simulation.scripts import READ_ONLY, SEMI_SYNC, STRICT, THREE
 
-READ_ONLY = Layout("starts read-only", THREE, Flavor.MYSQL, SemiSync.OFF, OptionFile.ALL_READ_ONLY)
 WRITABLE = replace(READ_ONLY, name="starts writable", option_file=OptionFile.ALL_WRITABLE)
-SEMI_SYNC = replace(READ_ONLY, semi_sync=SemiSync.NO_TIMEOUT)
 _AT_ONCE = 25
 
 
@@ -57,70 +66,6 @@ CASES: list[Case] = []
 
 def case(layout: Layout, *rows: Row, **features: Any) -> Callable[[Script], None]:
     return lambda script: CASES.append(Case(script, rows, Scenario(1, layout, **features)))
-
-
-def leader(fleet: Fleet) -> Node:
-    return max(fleet.nodes, key=lambda node: bool(node.leads))
-
-
-def recovery_node(fleet: Fleet) -> RecoveryNode:
-    service = leader(fleet).recovery
-    assert service is not None
-    return service.app.node
-
-
-def roles(fleet: Fleet) -> dict[str, str]:
-    """Return the roles in the record of the first cluster, by the first part of the host name."""
-    record = recovery_node(fleet).state.primaries[fleet.clusters[0].cluster_id]
-    return {member.endpoint.host.partition(".")[0]: str(member.role) for member in record.members}
-
-
-def drift(fleet: Fleet) -> dict[str, list[Cause]]:
-    """Return the causes of each member with drift, as `roles` returns the roles."""
-    members = recovery_node(fleet).state.primaries[fleet.clusters[0].cluster_id].members
-    causes = {member.endpoint.host.partition(".")[0]: [one.cause for one in member.drift] for member in members}
-    return {name: own for name, own in causes.items() if own}
-
-
-def recoveries(fleet: Fleet, kind: RecoveryKind) -> list[Recovery]:
-    return [record.recovery for record in recovery_node(fleet).state.records.values() if record.recovery.kind is kind]
-
-
-async def wait(fleet: Fleet, length_s: float) -> None:
-    """Let time pass after a fault."""
-    fleet.checker.on_fault()
-    fleet.world.changed()
-    await asyncio.sleep(length_s)
-
-
-async def inject(fleet: Fleet, action: Action, server: Server, hold_s: float = 0.0) -> None:
-    """Let an action of the random rounds hit a certain server."""
-    fleet.world.note(f"{action} {server}")
-    await getattr(Nemesis(fleet, Event(Fault(action), 0, hold_s, 1), {}), action)(server)
-    fleet.checker.on_fault()
-
-
-async def run(fleet: Fleet, line: str) -> None:
-    assert await fleet.workstation.run(line), fleet.workstation.refusal
-
-
-async def remove_channel(server: Server) -> None:
-    await server.channel.stop(receiver=True, applier=True)
-    server.channel.forget_source()
-    server.channel.configure(None)
-
-
-def set_read_only(server: Server, value: str) -> None:
-    server.variables.assign("read_only", value)
-    server.origin = Origin.PERSON
-
-
-async def restart_nodes(fleet: Fleet) -> None:
-    for node in fleet.nodes:
-        node.kill()
-    for node in fleet.nodes:
-        node.start()
-    await wait(fleet, 12)
 
 
 async def evict_journal(fleet: Fleet) -> None:

@@ -11,9 +11,9 @@ from tests.faults.plan import Action
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
 from tests.simulation.promises import kill_as_announced
-from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_roles import inject, wait
-from tests.simulation.test_roles import run as command
+from tests.simulation.script_steps import inject, takes_writes, wait
+from tests.simulation.script_steps import run as command
+from tests.simulation.scripts import STRICT, THREE, run
 
 PAIR = "p@dc1 -> r1@dc2"
 
@@ -22,12 +22,6 @@ async def begin(fleet: Fleet, action: Action, server: Server, wait_s: float = 0.
     """Begin an action that outlasts the test."""
     fleet.world.spawn(inject(fleet, action, server, 600))
     await wait(fleet, wait_s)
-
-
-async def takes_writes(fleet: Fleet, server: Server) -> bool:
-    """Return whether the application commits on a server within 20 s."""
-    cluster, since_s = fleet.clusters[0], fleet.world.now_s
-    return await fleet.world.until(lambda: cluster.routed_s > since_s and cluster.routed[-1].server is server, 20)
 
 
 @pytest.mark.parametrize(("fault", "flavor"), [(Action.FREEZE_DISK, Flavor.MYSQL), (Action.FILL_DISK, Flavor.MARIADB)])

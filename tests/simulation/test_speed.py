@@ -21,7 +21,7 @@ from tests.simulation.model.world import Link
 from tests.simulation.round_trips import layout_of, outage_s, round_trips
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Scenario
-from tests.simulation.test_promises import STRICT, THREE, run
+from tests.simulation.scripts import STRICT, THREE, run
 
 pytestmark = pytest.mark.quick
 

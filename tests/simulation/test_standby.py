@@ -15,8 +15,8 @@ from services.ctl.client import CLUSTERS, PRIMARIES
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import health_of
-from tests.simulation.test_promises import STRICT, run
-from tests.simulation.test_stories import status
+from tests.simulation.screens import status
+from tests.simulation.scripts import STRICT, run
 
 REGIONS = "p@dc1 -> r1@dc2 s1@dc3(s2@dc3)"
 IN_DR = {"p": "s1", "r1": "p", "s2": "s1"}

@@ -17,11 +17,9 @@ from primacy.recovery.v1 import health_pb2, recovery_pb2, topology_pb2
 from lab.sites import SemiSync
 from services.ctl.client import ANALYSIS, DISCOVERY, HEALTH, RECOVERY, TOPOLOGY
 from services.ctl.commands.registry.durability import durability_lines
-from services.ctl.text import COLUMNS, Line, plain
 from services.ctl.views.findings import blockers_lines, conclusion_lines, findings_lines
 from services.ctl.views.plan import change_plan_lines, plan_lines, run_plan_line
 from services.ctl.views.recoveries import recoveries_lines, result_lines, summary_lines
-from services.ctl.views.status import health_lines
 from services.ctl.views.topology import topology_lines
 from services.recovery.health.sentences import Sentence
 from services.recovery.health.story import ClusterFacts, summarize_cluster
@@ -32,34 +30,13 @@ from services.shared.topology.convert import snapshot_from_proto
 from services.shared.topology.server import Flavor
 from tests.simulation.commands import why_rejected
 from tests.simulation.fleet import Fleet
-from tests.simulation.model.server import Server
 from tests.simulation.model.session import Account, connect
-from tests.simulation.operators import recommended
 from tests.simulation.promises import health_of
-from tests.simulation.test_promises import STRICT, THREE, run
-from tests.support.advice import changes_of
+from tests.simulation.screens import on_one_screen, status
+from tests.simulation.script_steps import fail, follow_advice
+from tests.simulation.scripts import STRICT, THREE, run
 
 pytestmark = pytest.mark.quick
-
-_SCREEN = 24
-
-
-def status(fleet: Fleet) -> str:
-    """Return the output of the leading node without its line breaks; it must fit on a screen."""
-    node = max(fleet.nodes, key=lambda node: bool(node.leads))
-    assert node.recovery is not None
-    monitor = node.recovery.health
-    response = health_pb2.GetHealthResponse(fleet=monitor.fleet, clusters=monitor.clusters.values())
-    return on_one_screen(fleet, health_lines(response, datetime.now(UTC)))
-
-
-def on_one_screen(fleet: Fleet, output: list[Line]) -> str:
-    """Return an output without its line breaks. Only a command, which is never broken, may exceed the width."""
-    lines = [plain(content) for content in output]
-    fleet.world.note("\n".join(["output:", *lines]))
-    assert len(lines) < _SCREEN, "\n".join(lines)
-    assert [line for line in lines if len(line) > COLUMNS and not re.match(r" *(`|\d\. primacy )", line)] == []
-    return " ".join(" ".join(lines).split())
 
 
 async def other_screens(fleet: Fleet) -> dict[str, str]:
@@ -77,22 +54,6 @@ async def other_screens(fleet: Fleet) -> dict[str, str]:
         "topology": topology_lines(snapshot_from_proto(topology.snapshot)),
     }
     return {name: on_one_screen(fleet, output) for name, output in outputs.items()}
-
-
-async def fail(fleet: Fleet, server: Server, wait_s: float = 25) -> None:
-    server.kill()
-    fleet.checker.on_fault()
-    await asyncio.sleep(wait_s)
-
-
-async def follow_advice(fleet: Fleet) -> str:
-    """Send the requests of the recommended option, which must be accepted; return the command of the first."""
-    requests = changes_of(recommended(fleet))
-    for request in requests:
-        fleet.checker.on_fault()
-        assert await fleet.workstation.send(request), request.command
-    await asyncio.sleep(10)
-    return requests[0].command
 
 
 def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing() -> None:

@@ -12,19 +12,8 @@ from lab.sites import SemiSync
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import health_of, is_promising
-from tests.simulation.test_planned_work import upgrade, watch_alarms
-from tests.simulation.test_promises import STRICT, THREE, run
-
-PAIR = "p@dc1 -> r1@dc2"
-DEGRADING = f"{STRICT} --degrade-after 5s"
-
-
-async def next_write_s(fleet: Fleet) -> float:
-    """Return how long the routed application needs for its next commit; call it when a fault has begun."""
-    cluster, start_s = fleet.clusters[0], fleet.world.now_s
-    fleet.checker.on_fault()
-    assert await fleet.world.until(lambda: cluster.routed_s > start_s + 0.01, 30)
-    return cluster.routed_s - start_s
+from tests.simulation.script_steps import next_write_s, upgrade, watch_alarms
+from tests.simulation.scripts import DEGRADING, PAIR, STRICT, THREE, run
 
 
 @pytest.mark.quick

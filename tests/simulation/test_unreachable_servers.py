@@ -9,8 +9,8 @@ from contextlib import ExitStack
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server
 from tests.simulation.node import Node
-from tests.simulation.test_promises import THREE, run
-from tests.simulation.test_roles import leader
+from tests.simulation.script_steps import leader
+from tests.simulation.scripts import THREE, run
 
 
 def cut_off(fleet: Fleet, node: Node, servers: Iterable[Server]) -> ExitStack:

@@ -10,8 +10,8 @@ from primacy.consensus.v1.cluster_pb2 import Verification
 from services.shared.topology.drift import Cause
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import health_of
-from tests.simulation.test_promises import THREE, run
-from tests.simulation.test_roles import drift
+from tests.simulation.script_steps import drift
+from tests.simulation.scripts import THREE, run
 
 pytestmark = pytest.mark.quick
 

@@ -13,7 +13,7 @@ from services.shared.topology.shortfall import Lack
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import is_promising, kill_as_announced
 from tests.simulation.rounds import play
-from tests.simulation.test_promises import STRICT, THREE, run
+from tests.simulation.scripts import STRICT, THREE, run
 from tests.simulation.transcript import Transcript, paths
 
 

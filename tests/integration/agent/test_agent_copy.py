@@ -19,15 +19,9 @@ from lab.nodes.suite import Suite
 from lab.writer import Writer
 from services.agent.data_directory import DataDirectory
 from services.shared.registry.policy import Durability
-from tests.integration.suite.test_suite_rebuild import (
-    crash_with_waiting_commit,
-    has_rows,
-    is_healthy,
-    newest,
-    run,
-    start,
-)
+from tests.support.lab_servers import has_rows
 from tests.support.recovery.lab_world import insert
+from tests.support.suite.managed import crash_with_waiting_commit, is_healthy, newest, run, start
 
 pytestmark = [pytest.mark.mariadb, pytest.mark.timeout(400)]
 

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import getpass
 import json
 from pathlib import Path
-from typing import Any
 
 import pytest
 from primacy.recovery.v1 import health_pb2
@@ -16,16 +14,13 @@ from lab.eventually import eventually
 from lab.nodes.agent import Agent, agent_of, loopback_settings, reports
 from lab.nodes.operator import is_read_only, named_shop, suite_of
 from services.shared.mysql.option_file import parse_options
-from tests.integration.recovery.test_server_keys import is_encrypted, with_defaults
-from tests.integration.suite.test_suite_upgrades import command_for
-from tests.integration.suite.test_suite_verdict import expect
+from tests.support.recovery.agents import allowing
+from tests.support.recovery.connections import is_encrypted, with_defaults
+from tests.support.suite.roll_command import command_for
+from tests.support.suite.waits import expect
 
 pytestmark = [pytest.mark.timeout(400), pytest.mark.mariadb]
 _STOCK = ("--binlog-format=MIXED", "--sync-binlog=0", "--read-only=OFF")
-
-
-def allowing(file: Path) -> dict[str, Any]:
-    return {"allow_option_file": True, "option_file": str(file), "user": getpass.getuser()}
 
 
 async def test_stock_pair_becomes_strict_and_healthy_with_one_policy_and_one_roll(lab: Lab, tmp_path: Path) -> None:

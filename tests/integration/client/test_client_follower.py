@@ -18,7 +18,7 @@ from lab.nodes.certificates import Authority
 from lab.nodes.consensus_group import Group, MemberProcess, acquire, consensus_group, new_id
 from services.shared.runtime.security.trust import token_digest
 from tests.integration.client.scripted_primary import ScriptedPrimaryService
-from tests.integration.consensus.test_consensus_tls import equip
+from tests.support.tls_members import equip
 
 Nodes = tuple[ScriptedPrimaryService, ScriptedPrimaryService]
 CLUSTER_ID = new_id()

@@ -21,7 +21,7 @@ from lab.nodes.certificates import Authority, Certificate
 from lab.nodes.command_line import primacy
 from lab.nodes.consensus_group import STEADY, MemberProcess, consensus_group
 from services.shared.runtime.config.nodes import NodeAddress, Service
-from tests.integration.consensus.test_consensus_tls import accepts_callers, equip
+from tests.support.tls_members import accepts_callers, equip
 
 HOSTILE = "\u202e\"'\\" * 200
 

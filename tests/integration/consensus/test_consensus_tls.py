@@ -11,12 +11,13 @@ import grpc
 import pytest
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
-from primacy.consensus.v1 import raft_pb2, raft_pb2_grpc, state_pb2, state_pb2_grpc
+from primacy.consensus.v1 import raft_pb2, raft_pb2_grpc
 
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority, Certificate
 from lab.nodes.consensus_group import STEADY, Group, MemberProcess, consensus_group
 from services.shared.group_version import MAX_GROUP_VERSION
+from tests.support.tls_members import accepts_callers, equip
 
 
 @pytest.fixture
@@ -30,26 +31,6 @@ async def group(tmp_path: Path) -> AsyncIterator[Group]:
 def authority(tmp_path: Path) -> Authority:
     """Whose word all members take."""
     return Authority(tmp_path / "certificates")
-
-
-def equip(member: MemberProcess, certificate: Certificate) -> None:
-    for setting, path in (("CERT", certificate.cert), ("KEY", certificate.key), ("CA", certificate.ca)):
-        member.environment[f"PRIMACY_CONSENSUS_TLS_{setting}_FILE"] = str(path)
-    member.credentials = grpc.ssl_channel_credentials(
-        certificate.ca.read_bytes(), certificate.key.read_bytes(), certificate.cert.read_bytes()
-    )
-
-
-async def accepts_callers(member: MemberProcess) -> None:
-    """Wait until a member has caught up with a leader: before that, it accepts only its own certificate."""
-    stub = state_pb2_grpc.StateServiceStub(member.channel)
-    stream = stub.WatchTrust(
-        state_pb2.WatchTrustRequest(), timeout=30, wait_for_ready=True
-    )  # It may still be starting.
-    async for message in stream:
-        if message.current:
-            break
-    stream.cancel()
 
 
 async def two_are_heard(leader: MemberProcess) -> None:

@@ -8,7 +8,6 @@ import re
 import shutil
 import signal
 import ssl
-import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import datetime, timedelta
@@ -35,13 +34,13 @@ from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.security.certificates import (
     AGENT_LIFETIME,
     NODE_LIFETIME,
-    PrivateKey,
     key_id,
     names_in,
     new_key,
     read_key,
 )
 from services.shared.runtime.security.enrollment import PATH, Enrollment, EnrollmentRequest, Invitation, authority_pin
+from tests.integration.ctl.enrolling import redeem, refusal, verify_strictly
 from tests.support.hosts import Host, Hosts, hosts_in
 
 pytestmark = pytest.mark.timeout(600)
@@ -51,16 +50,6 @@ pytestmark = pytest.mark.timeout(600)
 def hosts(tmp_path: Path) -> Iterator[Hosts]:
     with hosts_in(tmp_path) as created:
         yield created
-
-
-async def redeem(host: Host, token: str, key: PrivateKey) -> Enrollment:
-    return (await asyncio.to_thread(enroll, host.address, Invitation.parse(token), key))[1]
-
-
-async def refusal(host: Host, *arguments: str) -> str:
-    done = await host.run(*arguments)
-    assert done.code in (1, 2, 3), done
-    return done.err
 
 
 def variables_of(node: Host, certificate: Path, key: Path, authority: Path) -> dict[str, str]:
@@ -74,11 +63,6 @@ async def exits_with(code: int, command: str, variables: dict[str, str], message
     assert done.code == code, done
     assert message in done.err
     return True
-
-
-def verify_strictly(authority: Path, certificate: Path, purpose: str) -> bool:
-    command = ("openssl", "verify", "-x509_strict", "-purpose", purpose, "-CAfile", authority, "-untrusted")
-    return subprocess.run((*command, certificate, certificate), check=False).returncode == 0
 
 
 @pytest.mark.mysql

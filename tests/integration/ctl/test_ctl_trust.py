@@ -25,7 +25,7 @@ from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.rpc.status import parse_error
 from services.shared.runtime.security.certificates import key_pem, names_in, new_key, read_key
 from services.shared.runtime.security.enrollment import Invitation
-from tests.integration.ctl.test_ctl_setup import redeem, refusal, verify_strictly
+from tests.integration.ctl.enrolling import redeem, refusal, verify_strictly
 from tests.support.hosts import Host, Hosts, hosts_in
 from tests.support.http import client_tls, fetch
 from tests.support.thief import channel_of

@@ -9,9 +9,11 @@ from typing import Any, Self
 
 import grpc
 import pytest
+from grpc_health.v1 import health_pb2, health_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
 
+from lab import Fleet
 from lab.eventually import eventually
 from services.shared.runtime.rpc.status import RemoteError, parse_error
 from services.shared.topology.convert import (
@@ -26,6 +28,9 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import renewed
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.standalone import StandaloneService
+
+SERVING = health_pb2.HealthCheckResponse.SERVING
+NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
 
 
 class Discovery(StandaloneService):
@@ -115,3 +120,23 @@ async def refused(call: Awaitable[Any]) -> RemoteError:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await call
     return parse_error(caught.value)
+
+
+async def health(discovery: Discovery) -> int:
+    stub = health_pb2_grpc.HealthStub(discovery.channel)
+    response = await stub.Check(health_pb2.HealthCheckRequest(), timeout=5)  # type: ignore[attr-defined]
+    return int(response.status)
+
+
+async def health_is(discovery: Discovery, state: int) -> bool:
+    return await health(discovery) == state
+
+
+async def tree_known(discovery: Discovery, fleet: Fleet) -> dict[InstanceKey, Any]:
+    async def all_known() -> dict[InstanceKey, Any]:
+        topology = await discovery.topology()
+        assert {str(key) for key in topology.instances} == set(fleet.endpoints)
+        assert all(one.reading.last_check_valid for one in topology.instances.values())
+        return dict(topology.instances)
+
+    return await eventually(all_known, within=10)

@@ -23,15 +23,9 @@ from services.shared.topology.instance import GAP_IN_LOG, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.integration.discovery.conftest import StartDiscovery
-from tests.integration.discovery.discovery_world import Discovery, Watch
-from tests.integration.discovery.test_discovery_topologies import (
-    FLAVORS,
-    NOT_SERVING,
-    SERVING,
-    health_is,
-    tree_known,
-)
+from tests.integration.discovery.discovery_world import NOT_SERVING, SERVING, Discovery, Watch, health_is, tree_known
 from tests.support.hostile_server import hostile_replica
+from tests.support.lab_servers import FLAVORS
 
 SLOW_POLL = {"POLL": "30s", "PRIMARY_POLL": "30s"}
 """So slow that only a suspicion can have noticed."""

@@ -6,10 +6,9 @@ from typing import Any
 
 import grpc
 import pytest
-from grpc_health.v1 import health_pb2, health_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2 as pb
 
-from lab import Fleet, Lab
+from lab import Lab
 from lab.eventually import eventually
 from services.shared.mysql.extra_transactions import lost_own
 from services.shared.topology.convert import instance_from_proto, key_from_proto
@@ -17,40 +16,20 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.integration.discovery.conftest import StartDiscovery
-from tests.integration.discovery.discovery_world import Discovery, Watch, refused
-
-FLAVORS = [
-    pytest.param(Flavor.MYSQL, id="mysql", marks=pytest.mark.mysql),
-    pytest.param(Flavor.MARIADB, id="mariadb", marks=pytest.mark.mariadb),
-]
-
-SERVING = health_pb2.HealthCheckResponse.SERVING
-NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
+from tests.integration.discovery.discovery_world import (
+    NOT_SERVING,
+    SERVING,
+    Watch,
+    health_is,
+    refused,
+    tree_known,
+)
+from tests.support.lab_servers import FLAVORS
 
 
 def endpoint(text: str) -> str:
     key = InstanceKey.parse(text)
     return str(key)
-
-
-async def health(discovery: Discovery) -> int:
-    stub = health_pb2_grpc.HealthStub(discovery.channel)
-    response = await stub.Check(health_pb2.HealthCheckRequest(), timeout=5)  # type: ignore[attr-defined]
-    return int(response.status)
-
-
-async def health_is(discovery: Discovery, state: int) -> bool:
-    return await health(discovery) == state
-
-
-async def tree_known(discovery: Discovery, fleet: Fleet) -> dict[InstanceKey, Any]:
-    async def all_known() -> dict[InstanceKey, Any]:
-        topology = await discovery.topology()
-        assert {str(key) for key in topology.instances} == set(fleet.endpoints)
-        assert all(one.reading.last_check_valid for one in topology.instances.values())
-        return dict(topology.instances)
-
-    return await eventually(all_known, within=10)
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)

@@ -21,8 +21,8 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.integration.discovery.conftest import StartDiscovery
-from tests.integration.discovery.discovery_world import Watch
-from tests.integration.discovery.test_discovery_topologies import FLAVORS, tree_known
+from tests.integration.discovery.discovery_world import Watch, tree_known
+from tests.support.lab_servers import FLAVORS
 
 PATIENCE = timedelta(seconds=20)
 

@@ -18,18 +18,17 @@ from lab.eventually import eventually
 from lab.replication import executed_gtids, has_applied, replicate
 from services.recovery.core.model.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, render_sql
 from services.recovery.core.model.recovery import RecoveryOptions
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, make_step
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState, make_step
 from services.recovery.core.model.steps.block import block_step
-from services.recovery.core.model.steps.catalogue import get_command_class
-from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.fence import fence_step, lock_out_step
 from services.recovery.core.model.steps.suspend import import_step
 from services.recovery.core.model.steps.verify import Transfer, VerifyCommand, VerifyResult, verify_step
 from services.shared.registry.policy import DEFAULT_POLICY, LossRule
 from services.shared.runtime.clock import utc_now
-from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows
+from tests.support.recovery.primary_steps import known, run_on_primary
 from tests.support.recovery.topologies import SEMI_SYNC
 from tests.support.recovery.writers import acknowledged, writers
 
@@ -48,20 +47,9 @@ async def semi_synchronous(topology: str, flavor: Flavor) -> AsyncIterator[LabWo
             world.executor.stop()
 
 
-def known(world: LabWorld, server: LabInstance) -> Instance:
-    return world.snapshot.instances[key_of(server)]
-
-
 async def by_hand(world: LabWorld, server: LabInstance, *operations: Operation) -> None:
     await server.execute(*render_sql(operations, dialect_of(known(world, server))))
     world.snapshot = world.snapshot.with_instances([await world.executor.read(known(world, server), settings=True)])
-
-
-async def run_on_primary(world: LabWorld, step: Step) -> StepResult:
-    primary = known(world, world.fleet["p"])
-    # As its own successor it always keeps up, which a block checks first.
-    recovery = replace(new_recovery(primary.key, 7), successor=primary.key)
-    return await world.executor.execute(get_command_class(step)(step, recovery, primary), FakeLease(7).guard())
 
 
 async def has_uptime(server: LabInstance) -> bool:

@@ -9,12 +9,13 @@ from functools import partial
 
 import pytest
 
-from lab import Flavor, Lab, LabInstance
+from lab import Flavor, Lab
 from lab.eventually import eventually
 from lab.replication import is_replicating
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from tests.support.recovery.lab_world import LabWorld, insert, key_of, new_recovery, rows, told
+from tests.support.lab_servers import follow_too, has
+from tests.support.recovery.lab_world import LabWorld, insert, key_of, new_recovery, told
 
 OTHER = "6f0d1c5e-0000-4000-8000-000000000002"
 
@@ -52,33 +53,3 @@ async def test_only_the_channel_of_the_dead_source_is_moved(flavor: Flavor) -> N
             assert await is_replicating(m)
         finally:
             node_state.executor.stop()
-
-
-async def follow_too(replica: LabInstance, source: LabInstance) -> None:
-    """Let a replica read from a further source."""
-    account = source.credentials.replication
-    mysql = replica.flavor is Flavor.MYSQL
-    word = "SOURCE" if mysql else "MASTER"
-    options = {
-        "HOST": f"'{source.host}'",
-        "PORT": source.port,
-        "USER": f"'{account.user}'",
-        "PASSWORD": f"'{account.password}'",
-        "HEARTBEAT_PERIOD": 1,
-        "CONNECT_RETRY": 1,
-    }
-    told_options = ", ".join(f"{word}_{name} = {value}" for name, value in options.items())
-    if mysql:
-        more = "SOURCE_AUTO_POSITION = 1, SOURCE_SSL = 0, GET_SOURCE_PUBLIC_KEY = 1"
-        await replica.execute(
-            f"CHANGE REPLICATION SOURCE TO {told_options}, {more} FOR CHANNEL 'other'",
-            "START REPLICA FOR CHANNEL 'other'",
-        )
-    else:
-        await replica.execute(
-            f"CHANGE MASTER 'other' TO {told_options}, MASTER_USE_GTID = slave_pos", "START SLAVE 'other'"
-        )
-
-
-async def has(instance: LabInstance, *numbers: int) -> bool:
-    return await rows(instance) == sorted(numbers)

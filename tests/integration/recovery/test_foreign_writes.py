@@ -17,8 +17,9 @@ from lab.eventually import eventually
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.shared.topology.convert import key_from_proto
-from tests.integration.suite.test_suite_rebuild import has_rows, is_healthy, managed, newest, run
+from tests.support.lab_servers import has_rows
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
+from tests.support.suite.managed import is_healthy, managed, newest, run
 
 pytestmark = pytest.mark.mariadb
 

@@ -14,8 +14,8 @@ from services.recovery.core.model.step import StepKind, StepState, make_step
 from services.recovery.core.model.steps.configure import degrade_step, release_commits_step
 from services.recovery.core.procedures.safety.durability import FOREVER
 from services.shared.registry.durability import AFTER_SYNC
-from tests.integration.recovery.test_commits import known, run_on_primary
 from tests.support.recovery.lab_world import LabWorld, insert
+from tests.support.recovery.primary_steps import known, run_on_primary
 
 
 @pytest.mark.timeout(120)

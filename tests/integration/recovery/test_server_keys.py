@@ -15,7 +15,7 @@ from lab import Flavor, Lab, LabInstance
 from lab.packages import PackageSource
 from lab.stores import find_program
 from services.shared.group.server_keys import ServerKeys
-from services.shared.mysql.access import MysqlAccess, tls_context
+from services.shared.mysql.access import tls_context
 from services.shared.mysql.account_sql import set_password_statements
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import MASK, Statement
@@ -23,6 +23,7 @@ from services.shared.mysql.errors import AccessDenied, KeyRefused, MysqlError
 from services.shared.mysql.shared_secret import protect, require_genuine
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.key import InstanceKey
+from tests.support.recovery.connections import is_encrypted, with_defaults
 from tests.support.server_certificates import (
     certificate_of,
     delete_keys,
@@ -69,21 +70,6 @@ async def test_server_with_another_key_gets_no_password_until_its_pin_is_deleted
                 await log_in_uncached(settings, pins)
             pins.apply(pb.WatchRegistryResponse(removed=[keyless], complete=True), first=False)
             await log_in_uncached(settings, pins)
-
-
-def with_defaults(server: LabInstance, directory: Path, pin: str = "", **settings: object) -> ConnectionSettings:
-    """Return recovery's connection settings, with the pin that the registry has for a server."""
-    account, pins = server.credentials.management, ServerKeys()
-    stored = [pb.RegistryItem(server_key=pb.ServerKey(instance=server.endpoint, fingerprint=pin))] if pin else []
-    pins.apply(pb.WatchRegistryResponse(changed=stored, complete=True), first=True)
-    access = MysqlAccess(mysql_user=account.user, mysql_password_file=account.password_file(directory), **settings)
-    return replace(access.connection(timedelta(seconds=20)), read_timeout=timedelta(seconds=20), pins=pins)
-
-
-def is_encrypted(server: LabInstance, settings: ConnectionSettings) -> bool:
-    """Log in, and ask the server."""
-    with closing(MysqlConnection.connect(InstanceKey(server.host, server.port), settings)) as connection:
-        return bool(connection.query("SHOW SESSION STATUS LIKE 'Ssl_cipher'")[0]["Value"])
 
 
 def pin_of(server: LabInstance, settings: ConnectionSettings) -> str:

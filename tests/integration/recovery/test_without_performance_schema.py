@@ -22,7 +22,7 @@ from services.shared.topology.channel import ReplicationFilters
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause
-from tests.integration.recovery.test_failover_half_received import CHANGES, has_half, send_slowly
+from tests.support.large_changes import CHANGES, has_half, send_slowly
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, rows, told
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(120)]

@@ -13,7 +13,7 @@ from lab.eventually import eventually
 from lab.sites import ASYNCHRONOUS, CLUSTER, Environment, Layout, OptionFile, install_world
 from lab.sites.server import connect
 from lab.topology import InstanceSpec
-from tests.integration.suite.test_suite_installed_world import await_health, await_writes_on
+from tests.support.suite.installed import await_health, await_writes_on
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -14,28 +14,12 @@ from primacy.recovery.v1.recovery_pb2 import Loss
 
 from lab import Flavor, Lab
 from lab.eventually import eventually
-from lab.nodes.operator import Operator, named_shop, suite_of
+from lab.nodes.operator import named_shop, suite_of
 from lab.nodes.outcome import assert_conditions, ended_recovery
 from tests.support.recovery.lab_world import insert, rows
+from tests.support.suite.waits import commands, status_with
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
-
-
-async def status_with(operator: Operator, *texts: str, options: str = "") -> str:
-    """Return the first status that has all these texts."""
-    status = ""
-
-    async def has_texts() -> bool:
-        nonlocal status
-        status = await operator.run(f"status shop {options}", code=None)
-        return all(text in " ".join(status.split()) for text in texts)
-
-    await eventually(has_texts, within=40, message=lambda: status)
-    return status
-
-
-def commands(status: str) -> list[str]:
-    return re.findall(r"^ +\d\. primacy (.*)$", status, re.MULTILINE)
 
 
 async def test_errant_transactions_are_injected_only_if_they_change_no_data(lab: Lab, tmp_path: Path) -> None:

@@ -16,9 +16,9 @@ from lab.nodes.forked import REPOSITORY
 from lab.nodes.operator import is_read_only
 from lab.nodes.suite import Suite
 from services.shared.group_version import MAX_GROUP_VERSION
-from tests.integration.suite.test_suite_previous_release import await_agreement, run
 from tests.support.name_server import Response
 from tests.support.named_servers import NamedServers, run_with_names
+from tests.support.suite.releases import await_agreement, run
 
 pytestmark = pytest.mark.timeout(400)
 FLAVORS: Final = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]

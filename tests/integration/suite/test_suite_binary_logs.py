@@ -31,8 +31,8 @@ from lab.supervised import supervised
 from services.recovery.health.verdict import list_causes
 from services.shared.mysql.privileges import COMMAND_TASKS, Task
 from services.shared.runtime.config.nodes import Service
-from tests.integration.suite.test_suite_log_readers import reading_log
-from tests.integration.suite.test_suite_rebuild import start
+from tests.support.lab_servers import reading_log
+from tests.support.suite.managed import start
 
 pytestmark = [
     pytest.mark.timeout(600),

@@ -12,7 +12,7 @@ from lab import Flavor, Lab
 from lab.clock import WallClock
 from lab.nodes.outcome import is_writable
 from services.shared.runtime.config.nodes import Service
-from tests.integration.suite.test_suite_two_servers import pair_of, pauses_s
+from tests.support.suite.pair import pair_of, pauses_s
 
 pytestmark = [
     pytest.mark.timeout(400),

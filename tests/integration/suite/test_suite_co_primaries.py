@@ -10,7 +10,7 @@ from lab import Flavor
 from lab.eventually import eventually
 from lab.sites import ASYNCHRONOUS, SITES, Layout, OptionFile, SemiSync, install_world
 from lab.sites.node import Api
-from tests.integration.suite.test_suite_installed_world import await_health
+from tests.support.suite.installed import await_health
 
 pytestmark = pytest.mark.timeout(600)
 

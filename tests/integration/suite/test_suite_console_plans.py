@@ -20,10 +20,9 @@ from lab.nodes.outcome import ended_recovery, fence_of, writable
 from lab.ports import ports_in_a_row
 from lab.replication import execute_unlogged
 from services.gateway.rpc import public_methods
-from tests.integration.suite.test_suite_cooldown import protected
-from tests.integration.suite.test_suite_rebuild import managed
 from tests.support.console import address_of, begin, close, confirm, finish, open_page, photograph, select
 from tests.support.recovery.lab_world import insert
+from tests.support.suite.managed import managed, protected
 
 pytestmark = pytest.mark.timeout(340)
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import AsyncIterator
-from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
@@ -12,33 +9,16 @@ import pymysql
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from lab import Flavor, Fleet, Lab, LabInstance
+from lab import Flavor, Fleet, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import ended_recovery, is_strict_in_force
+from lab.nodes.outcome import ended_recovery
 from lab.nodes.suite import Suite
 from lab.supervised import supervised
 from lab.writer import Writer
-from services.shared.registry.policy import Durability
-from tests.integration.suite.test_suite_rebuild import FLAVORS, is_healthy, managed
+from tests.support.lab_servers import FLAVORS
+from tests.support.suite.managed import protected
 
 pytestmark = pytest.mark.timeout(400)
-
-
-@contextlib.asynccontextmanager
-async def protected(
-    topology: str, flavor: Flavor, directory: Path, *, behind_proxies: bool = False
-) -> AsyncIterator[tuple[Suite, Fleet]]:
-    """Run a node with a healthy cluster that is strict, and may degrade."""
-    async with Lab() as lab:
-        fleet = await lab.deploy(
-            topology, flavor=flavor, semi_sync=True, behind_proxies=behind_proxies, options=["--read-only=ON"]
-        )
-        await fleet.primary.execute("SET GLOBAL read_only = OFF")
-        async with managed(fleet, directory) as suite:
-            await suite.set_policy(durability=Durability.STRICT, degrade_after=timedelta(seconds=5))
-            await eventually(lambda: is_strict_in_force(suite.node(1)), within=60)
-            await eventually(lambda: is_healthy(suite), within=60)
-            yield suite, fleet
 
 
 async def successor_of(failed: LabInstance, suite: Suite, fleet: Fleet, writer: Writer) -> LabInstance:

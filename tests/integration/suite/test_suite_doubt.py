@@ -16,8 +16,8 @@ from lab.nodes.operator import is_read_only, named_shop, promote_by_hand, suite_
 from lab.nodes.outcome import ended_of_kind, writable
 from lab.replication import is_replicating, switch_gtid_off
 from services.shared.topology.server import Flavor
-from tests.integration.suite.test_suite_roles import remedy
 from tests.support.recovery.lab_world import insert, rows
+from tests.support.suite.waits import remedy
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

@@ -24,8 +24,8 @@ from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import replicate
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.instance import Instance
-from tests.integration.suite.test_suite_one_writer import cluster_of, endpoint
 from tests.support.recovery.writers import writers
+from tests.support.suite.waits import cluster_of, endpoint
 
 pytestmark = pytest.mark.timeout(180)
 

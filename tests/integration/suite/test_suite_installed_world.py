@@ -17,9 +17,10 @@ from primacy.recovery.v1.health_pb2 import Story
 
 from lab import Flavor
 from lab.eventually import eventually
-from lab.sites import ASYNCHRONOUS, CLUSTER, Environment, Layout, Naming, OptionFile, Server, World, install_world
+from lab.sites import ASYNCHRONOUS, CLUSTER, Environment, Layout, Naming, OptionFile, install_world
 from lab.sites.node import NodeUnavailable
 from lab.sites.server import PORT
+from tests.support.suite.installed import await_health, await_writes_on
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -36,22 +37,6 @@ def pair(flavor: Flavor) -> Layout:
         node_sites=("dc1", "dc2"),
         fleet_policy=ASYNCHRONOUS,
     )
-
-
-async def await_writes_on(world: World, server: Server, within_s: float = 90) -> None:
-    def is_writer() -> bool:
-        return world.server([write for write in world.ledger.writes if write.routed][-1].server) is server
-
-    await eventually(is_writer, within=within_s, message=f"writes on {server}")
-
-
-async def await_health(world: World) -> None:
-    async def is_healthy() -> bool:
-        status = await world.command("status")
-        assert status.out.startswith("healthy"), status.out + status.err
-        return True
-
-    await eventually(is_healthy, within=90)
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,8 @@ from lab.nodes.backup import NodeBackup
 from lab.nodes.outcome import ended_recovery, is_writable
 from lab.writer import Writer
 from services.shared.runtime.config.nodes import Service
-from tests.integration.suite.test_suite_two_servers import Pair, pair_of, waits_for_replica
+from tests.support.lab_servers import waits_for_replica
+from tests.support.suite.pair import Pair, pair_of
 
 pytestmark = [
     pytest.mark.timeout(400),

@@ -3,43 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import struct
-import uuid
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from pymysql.constants import COMMAND
 
-from lab import Flavor, Lab, LabInstance
+from lab import Flavor, Lab
 from lab.eventually import eventually
 from lab.nodes.operator import suite_of
-from tests.integration.suite.test_suite_rebuild import FLAVORS, run
+from tests.support.lab_servers import FLAVORS, reading_log
+from tests.support.suite.managed import run
 
 pytestmark = pytest.mark.timeout(300)
-
-
-@contextlib.contextmanager
-def reading_log(
-    source: LabInstance, host: str, server_id: int, *, checksum: str = "'NONE'", sends_uuid: bool = False
-) -> Iterator[None]:
-    """Read the binary log. By default, do so as gh-ost 1.1.6 does, which registers its host with the source's port."""
-    with source.connect() as connection, connection.cursor() as cursor:
-        cursor.execute("SHOW BINARY LOGS")
-        file = str(list(cursor.fetchall())[-1]["Log_name"])
-        cursor.execute(f"SET @master_binlog_checksum = {checksum}")
-        if sends_uuid:
-            cursor.execute("SET @slave_uuid = %(own)s, @replica_uuid = %(own)s", {"own": str(uuid.uuid4())})
-        for command, body in (
-            (
-                COMMAND.COM_REGISTER_SLAVE,
-                struct.pack(f"<I{len(host) + 1}p2xH8x", server_id, host.encode(), source.port),
-            ),
-            (COMMAND.COM_BINLOG_DUMP, struct.pack("<IHI", 4, 0, server_id) + file.encode()),
-        ):
-            connection._execute_command(command, body)  # type: ignore[attr-defined]
-            connection._read_packet()  # type: ignore[no-untyped-call]
-        yield
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)

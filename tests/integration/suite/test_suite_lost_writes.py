@@ -17,10 +17,9 @@ from lab.supervised import supervised
 from lab.writer import Writer
 from services.shared.mysql.privileges import Task
 from services.shared.registry.policy import Durability
-from tests.integration.suite.test_suite_cooldown import protected
-from tests.integration.suite.test_suite_rebuild import FLAVORS, managed, newest, run
-from tests.integration.suite.test_suite_strict_healing import status_has, waiting_commit
+from tests.support.lab_servers import FLAVORS, waiting_commit
 from tests.support.recovery.lab_world import rows
+from tests.support.suite.managed import managed, newest, protected, run, status_has
 
 pytestmark = pytest.mark.timeout(400)
 

@@ -14,8 +14,8 @@ from lab.eventually import eventually
 from lab.nodes.operator import named_shop, suite_of
 from lab.replication import fail_receiver, is_replicating, switch_gtid_off
 from lab.writer import Writer
-from tests.integration.suite.test_suite_advice import status_with
 from tests.support.recovery.lab_world import LabWorld, insert, rows
+from tests.support.suite.waits import status_with
 
 pytestmark = pytest.mark.mysql
 

@@ -12,25 +12,18 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 
-from lab import Lab, LabInstance
+from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, suite_of
 from lab.nodes.outcome import ended_of_kind, is_strict_in_force, source_of, writable
-from lab.nodes.suite import Suite, SuiteNode
+from lab.nodes.suite import Suite
 from lab.replication import is_replicating, replicate
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.registry.policy import Durability, WithoutObservers
 from services.shared.topology.server import Flavor
+from tests.support.suite.waits import cluster_of, endpoint
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
-
-
-def endpoint(instance: LabInstance) -> str:
-    return instance.endpoint
-
-
-async def cluster_of(node: SuiteNode, instance: LabInstance) -> str:
-    return (await node.instances())[instance.endpoint].cluster_id
 
 
 async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_left_over(

@@ -22,7 +22,7 @@ from lab.writer import Writer
 from services.shared.mysql.privileges import Task
 from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
-from tests.integration.suite.test_suite_upgrades import command_for
+from tests.support.suite.roll_command import command_for
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

@@ -16,9 +16,9 @@ from lab.nodes.suite import Suite
 from lab.replication import execute_unlogged
 from lab.supervised import supervised
 from services.shared.registry.policy import Durability
-from tests.integration.suite.test_suite_cooldown import protected
-from tests.integration.suite.test_suite_rebuild import FLAVORS, managed, newest, run
+from tests.support.lab_servers import FLAVORS
 from tests.support.recovery.lab_world import insert, is_writable, rows
+from tests.support.suite.managed import managed, newest, protected, run
 from tests.support.terminal import at_terminal
 
 pytestmark = pytest.mark.timeout(300)

@@ -13,8 +13,8 @@ from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, is_read_only, named_shop, suite_of
 from lab.nodes.outcome import ended_of_kind
-from tests.integration.suite.test_suite_upgrades import command_for
-from tests.integration.suite.test_suite_verdict import expect
+from tests.support.suite.roll_command import command_for
+from tests.support.suite.waits import expect
 
 pytestmark = pytest.mark.timeout(400)
 _OPTION = re.compile(r"^ *(\w+) = (\w+)$", re.MULTILINE)

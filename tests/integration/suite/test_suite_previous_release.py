@@ -30,8 +30,8 @@ from lab.writer import Writer
 from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.runtime.config.nodes import Service
 from tests.support.release_stores import STORES
+from tests.support.suite.releases import _WITHIN_S, await_agreement, run
 
-_WITHIN_S: Final = 180
 _RELEASES: Final = re.findall(r"^## ((\d+\.\d+)\.\d+)", (REPOSITORY / "CHANGELOG.md").read_text(), re.MULTILINE)
 """Each version with its minor version, newest first."""
 _PREVIOUS: Final = STORES / next(version for version, minor in _RELEASES if minor != _RELEASES[0][1])
@@ -44,14 +44,6 @@ def previous() -> Path:
         return checkout_of((_PREVIOUS / "commit").read_text().strip())
     except SystemExit as missing:
         raise MissingPrerequisite(f"{missing}: run `git fetch --unshallow`") from None
-
-
-async def run(node: SuiteNode, command: str, checkout: Path = REPOSITORY) -> str:
-    done = await primacy(
-        *command.split(), "--nodes", str(node.node), "--timeout", "60s", within_s=_WITHIN_S, checkout=checkout
-    )
-    assert done.code == 0, done
-    return done.out
 
 
 @asynccontextmanager
@@ -78,18 +70,6 @@ async def await_agent(suite: Suite, server: LabInstance, *, silent: bool = False
         return all(known[server.endpoint].silent is silent for known in await reports(suite))
 
     await eventually(is_reported, within=_WITHIN_S, retry_on=(KeyError, grpc.aio.AioRpcError), message=suite.logs)
-
-
-async def await_agreement(suite: Suite, group_version: int) -> None:
-    """Wait until all nodes have applied the same entries, and assert that they have the same state."""
-
-    async def digests() -> set[object]:
-        views = [await node.status() for node in suite.nodes]
-        assert not any(view.quarantine for view in views)
-        positions = {(view.applied_index, view.group_version) for view in views}
-        return {view.state_digest for view in views} if positions == {(views[0].last_index, group_version)} else set()
-
-    assert len(await eventually(digests, within=_WITHIN_S, retry_on=grpc.aio.AioRpcError, message=suite.logs)) == 1
 
 
 async def install(suite: Suite, node: SuiteNode, checkout: Path) -> None:

@@ -18,9 +18,9 @@ from lab.eventually import eventually
 from lab.nodes.outcome import is_writable
 from lab.nodes.suite import Suite
 from lab.replication import fail_receiver
-from tests.integration.suite.test_suite_durability import Cluster
-from tests.integration.suite.test_suite_readiness import expect_readiness
 from tests.support.recovery.lab_world import insert, rows
+from tests.support.suite.semi_sync_cluster import Cluster
+from tests.support.suite.waits import expect_readiness
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

@@ -27,22 +27,9 @@ from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.topology.convert import key_from_proto
+from tests.support.suite.waits import expect_readiness
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.mysql]
-
-
-async def expect_readiness(suite: Suite, reason: str) -> pb.ClusterHealth:
-    """Wait until `FailoverReady` has a reason on all running nodes; an empty one means that it is true."""
-
-    async def on_every_node() -> pb.ClusterHealth:
-        clusters = [(await node.health()).clusters[0] for node in suite.running]
-        for cluster in clusters:
-            assert cluster.conditions[-1].reason == reason, cluster.conditions[-1]
-            assert not reason or cluster.verdict != pb.VERDICT_HEALTHY
-        return clusters[0]
-
-    # A change that no probe can see is found by the login of the next minute.
-    return await eventually(on_every_node, within=90, retry_on=(grpc.aio.AioRpcError, IndexError))
 
 
 def group_condition(health: pb.GetHealthResponse, condition_type: int) -> Condition:

@@ -9,27 +9,16 @@ import pytest
 from lab import Flavor, Lab
 from lab.accounts import rebuild_grants
 from lab.eventually import eventually
-from lab.nodes.operator import Operator, is_read_only, named_shop, suite_of
+from lab.nodes.operator import is_read_only, named_shop, suite_of
 from lab.nodes.outcome import assert_failed_over
 from lab.replication import is_replicating
 from lab.supervised import supervised
 from lab.writer import Writer
+from tests.support.lab_servers import FLAVORS
 from tests.support.server_certificates import delete_keys
+from tests.support.suite.waits import await_status
 
 pytestmark = pytest.mark.timeout(300)
-FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
-
-
-async def await_status(operator: Operator, *texts: str, never: tuple[str, ...] = ()) -> None:
-    """Wait until `primacy status` has all texts; fail if it has one of `never` on the way."""
-    shown = [""]
-
-    async def has_texts() -> bool:
-        shown.append(" ".join((await operator.run("status", code=None)).split()))
-        return all(text in shown[-1] for text in texts)
-
-    await eventually(has_texts, within=60, message=lambda: shown[-1])
-    assert not [status for status in shown if any(text in status for text in never)]
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)

@@ -27,8 +27,9 @@ from lab.supervised import supervised
 from lab.writer import Writer
 from services.shared.mysql.option_file import parse_options
 from services.shared.runtime.config.nodes import Service
-from tests.integration.agent.test_agent_option_file import allowing
-from tests.integration.suite.test_suite_rebuild import FLAVORS, crash_with_waiting_commit, managed
+from tests.support.lab_servers import FLAVORS
+from tests.support.recovery.agents import allowing
+from tests.support.suite.managed import crash_with_waiting_commit, managed
 
 pytestmark = pytest.mark.timeout(300)
 DEGRADING = "--durability strict --degrade-after 5s"

@@ -6,7 +6,6 @@ import shutil
 from functools import partial
 from pathlib import Path
 
-import grpc
 import pymysql
 import pytest
 from primacy.recovery.v1 import recovery_pb2
@@ -14,10 +13,10 @@ from primacy.recovery.v1 import recovery_pb2
 from lab import Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, suite_of
-from lab.nodes.suite import Suite
 from lab.replication import is_replicating, replicate
 from services.shared.topology.server import Flavor
 from tests.support.recovery.lab_world import insert, rows
+from tests.support.suite.waits import remedy
 
 pytestmark = [
     pytest.mark.mysql,
@@ -34,16 +33,6 @@ async def wipe(server: LabInstance, lab: Lab) -> None:
     await server.shutdown()
     shutil.rmtree(server.data)
     shutil.copytree(blank.data, server.data)
-
-
-async def remedy(suite: Suite, containing: str) -> str:
-    """Wait for a blocker with this text in its remedy, and return its reason."""
-
-    async def reason() -> str:
-        response = await suite.node(1).recovery.ListBlockers(recovery_pb2.ListBlockersRequest(), timeout=5)
-        return next((blocked.reason for blocked in response.blocked if containing in blocked.advice.text), "")
-
-    return await eventually(reason, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
 
 
 async def test_primary_that_returns_empty_after_a_failover_is_fenced_and_replaced(

@@ -18,10 +18,9 @@ from lab.eventually import eventually
 from lab.nodes.operator import named_shop, suite_of
 from lab.nodes.outcome import is_strict_in_force
 from services.shared.registry.policy import Durability
-from tests.integration.suite.test_suite_rebuild import FLAVORS, has_rows, is_healthy, managed, newest, run
-from tests.integration.suite.test_suite_stopped_replicas import threads_of
-from tests.integration.suite.test_suite_strict_healing import status_has, strict
+from tests.support.lab_servers import FLAVORS, has_rows, threads_of
 from tests.support.recovery.lab_world import insert
+from tests.support.suite.managed import is_healthy, managed, newest, run, status_has, strict
 
 pytestmark = pytest.mark.timeout(300)
 

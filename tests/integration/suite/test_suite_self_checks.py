@@ -14,7 +14,7 @@ from lab.nodes.operator import named_shop, suite_of
 from lab.nodes.suite import Suite
 from lab.small_disk import fill, small_disk
 from services.shared.runtime.config.values import CONFIG_VARIABLE
-from tests.integration.suite.test_suite_advice import status_with
+from tests.support.suite.waits import status_with
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

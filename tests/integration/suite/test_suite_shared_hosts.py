@@ -18,7 +18,7 @@ from lab.eventually import eventually
 from lab.nodes.forked import REPOSITORY
 from lab.sites import ASYNCHRONOUS, CLUSTER, Environment, Layout, OptionFile, Server, World, install_world
 from lab.sites.node import Node, NodeUnavailable
-from tests.integration.suite.test_suite_installed_world import await_health, await_writes_on
+from tests.support.suite.installed import await_health, await_writes_on
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.mariadb]
 

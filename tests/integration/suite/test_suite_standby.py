@@ -15,8 +15,8 @@ from lab.eventually import eventually
 from lab.nodes.operator import Operator, is_read_only, named_shop, promote_by_hand, suite_of
 from lab.writer import Writer
 from services.shared.topology.server import Flavor
-from tests.integration.suite.test_suite_advice import commands, status_with
 from tests.support.recovery.lab_world import insert, rows
+from tests.support.suite.waits import commands, status_with
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

@@ -18,8 +18,9 @@ from lab.nodes.suite import Suite
 from lab.replication import executed_gtids, fail_receiver, has_applied, is_replicating
 from services.shared.registry.policy import Durability, WithoutObservers
 from services.shared.runtime.config.nodes import Service
-from tests.integration.suite.test_suite_two_servers import pair_of
+from tests.support.lab_servers import threads_of
 from tests.support.recovery.lab_world import insert
+from tests.support.suite.pair import pair_of
 
 FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
 _IMPATIENT = (
@@ -128,13 +129,6 @@ async def test_reopening_reconnects_the_replica_that_acknowledges(flavor: Flavor
 
             assert reopening.state == pb.Recovery.STATE_SUCCEEDED, reopening
             assert await is_replicating(r1)
-
-
-async def threads_of(replica: LabInstance) -> tuple[str, str, str]:
-    """Return the source of a replica, and whether its IO thread and its applier run."""
-    (status,) = await replica.query("SHOW REPLICA STATUS")
-    row = {name.replace("Slave", "Replica").replace("Master", "Source"): value for name, value in status.items()}
-    return f"{row['Source_Host']}:{row['Source_Port']}", row["Replica_IO_Running"], row["Replica_SQL_Running"]
 
 
 @pytest.mark.timeout(300)

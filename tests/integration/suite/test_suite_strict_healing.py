@@ -3,56 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pymysql
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from lab import Flavor, Fleet, Lab, LabInstance
+from lab import Flavor, Lab
 from lab.eventually import eventually
 from lab.nodes.outcome import is_strict_in_force
 from lab.nodes.suite import Suite
 from lab.supervised import supervised
 from services.shared.registry.policy import Durability
-from tests.integration.suite.test_suite_rebuild import (
-    FLAVORS,
-    crash_with_waiting_commit,
-    has_rows,
-    is_healthy,
-    managed,
-    newest,
-    run,
-)
+from tests.support.lab_servers import FLAVORS, has_rows, waiting_commit
 from tests.support.recovery.lab_world import insert
+from tests.support.suite.managed import crash_with_waiting_commit, is_healthy, newest, status_has, strict
 
 pytestmark = pytest.mark.timeout(400)
-
-
-@contextlib.asynccontextmanager
-async def strict(topology: str, flavor: Flavor, directory: Path) -> AsyncIterator[tuple[Suite, Fleet]]:
-    async with Lab() as lab:
-        fleet = await lab.deploy(topology, flavor=flavor, semi_sync=True, options=["--read-only=ON"])
-        await fleet.primary.execute("SET GLOBAL read_only = OFF")
-        async with managed(fleet, directory) as suite:
-            await suite.set_policy(durability=Durability.STRICT)
-            await eventually(lambda: is_strict_in_force(suite.node(1)), within=60)
-            yield suite, fleet
-
-
-async def waiting_commit(primary: LabInstance, number: int, timeout_s: float = 300) -> asyncio.Task[object]:
-    """Return the insert of a row, once it waits for a replica."""
-    commit = asyncio.create_task(primary.execute(f"INSERT INTO app.writes (id) VALUES ({number})", timeout_s=timeout_s))
-    waiting = "SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting for semi-sync%'"
-    await eventually(lambda: primary.query(waiting), within=30)
-    return commit
-
-
-async def status_has(suite: Suite, text: str) -> bool:
-    assert text in " ".join((await run(suite, "status")).out.split())
-    return True
 
 
 @pytest.mark.mysql

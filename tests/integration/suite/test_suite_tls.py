@@ -21,7 +21,7 @@ from lab.nodes.outcome import assert_failed_over
 from lab.nodes.suite import Suite
 from lab.replication import is_replicating
 from lab.writer import Writer
-from tests.integration.suite.test_suite_refused_logins import FLAVORS, await_status
+from tests.support.lab_servers import FLAVORS
 from tests.support.server_certificates import (
     certificate_of,
     delete_keys,
@@ -29,6 +29,7 @@ from tests.support.server_certificates import (
     rsa_key_of,
     write_certificate,
 )
+from tests.support.suite.waits import await_status
 
 pytestmark = pytest.mark.timeout(300)
 WITHOUT_TLS = "without TLS"

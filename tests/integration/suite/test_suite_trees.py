@@ -14,8 +14,9 @@ from lab.nodes.outcome import ended_of_kind, ended_recovery, source_of
 from lab.nodes.suite import Suite
 from lab.replication import execute_unlogged
 from services.shared.mysql.privileges import Task
-from tests.integration.suite.test_suite_durability import Cluster, set_heartbeat
+from tests.support.lab_servers import set_heartbeat
 from tests.support.recovery.lab_world import insert, rows
+from tests.support.suite.semi_sync_cluster import Cluster
 
 pytestmark = [
     pytest.mark.timeout(300),

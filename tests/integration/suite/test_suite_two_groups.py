@@ -18,7 +18,7 @@ from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.errors import StatementFailed
 from services.shared.mysql.privileges import Task
 from services.shared.topology.key import InstanceKey
-from tests.integration.suite.test_suite_advice import status_with
+from tests.support.suite.waits import status_with
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 

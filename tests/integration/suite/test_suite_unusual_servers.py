@@ -27,9 +27,8 @@ from services.recovery.core.model.servers.copies import CopyHost, why_host_canno
 from services.shared.registry.policy import Durability
 from services.shared.runtime.config.nodes import Service
 from services.shared.topology.convert import instance_from_proto
-from tests.integration.recovery.test_failover_several_sources import follow_too, has
-from tests.integration.suite.test_suite_strict_healing import waiting_commit
 from tests.support.http import fetch
+from tests.support.lab_servers import follow_too, has, waiting_commit
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.recovery.writers import overriding_writer
 

@@ -14,7 +14,6 @@ from lab.errors import MissingPrerequisite
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority, Certificate
 from lab.nodes.operator import named_shop, suite_of
-from lab.nodes.suite import Suite
 from lab.replication import execute_unlogged
 from lab.small_disk import fill, small_disk
 from services.shared.runtime.config.nodes import Service
@@ -22,18 +21,9 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.support.http import fetch
 from tests.support.recovery.lab_world import insert
+from tests.support.suite.waits import expect
 
 pytestmark = pytest.mark.timeout(300)
-
-
-async def expect(suite: Suite, verdict: int, text: str = "") -> pb.ClusterHealth:
-    async def is_told() -> pb.ClusterHealth:
-        (cluster,) = (await suite.node(1).health()).clusters
-        assert cluster.verdict == verdict, cluster.story
-        assert text in " ".join(cluster.story.why), cluster.story
-        return cluster
-
-    return await eventually(is_told, within=90)
 
 
 @pytest.mark.mariadb

@@ -11,8 +11,8 @@ from lab.eventually import eventually
 from lab.nodes.outcome import writable
 from lab.nodes.suite import Suite
 from lab.writer import Writer
-from tests.integration.suite.test_suite_rebuild import FLAVORS
-from tests.integration.suite.test_suite_strict_healing import status_has
+from tests.support.lab_servers import FLAVORS
+from tests.support.suite.managed import status_has
 
 pytestmark = pytest.mark.timeout(200)
 

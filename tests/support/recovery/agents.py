@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import getpass
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
+from pathlib import Path
+from typing import Any
 
 from primacy.recovery.v1.agent_pb2 import CopyOrder, CopyStatus
 from primacy.recovery.v1.health_pb2 import AgentReport
@@ -73,3 +76,7 @@ class FailingAgents:
 
     def end_copy(self, server: InstanceKey, copy_id: str) -> None:
         pass
+
+
+def allowing(file: Path) -> dict[str, Any]:
+    return {"allow_option_file": True, "option_file": str(file), "user": getpass.getuser()}

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
-from typing import Final
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -205,3 +205,10 @@ def past_failover() -> JournalRecord:
         "past", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, state=RecoveryState.SUCCEEDED, successor=key("a"), epoch=2
     )
     return JournalRecord(failover, open=False, fencing_token=7, log_index=1, close_time=NOW - timedelta(days=2))
+
+
+def node_with(*servers: Instance, record: ClusterRecord | None, mode: Mode = Mode.ACT, **policy: Any) -> Node:
+    node = Node(FakeFleet(*servers), mode, planning=Policy(**policy))
+    if record is not None:
+        node.publish(record)
+    return node

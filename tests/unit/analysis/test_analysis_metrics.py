@@ -7,7 +7,7 @@ from services.analysis.core.model import AnalysisLimits
 from services.analysis.metrics import make_gauges
 from services.shared.runtime.telemetry.metrics import Metrics
 from tests.unit.analysis.builders import State, a_primary, a_replica, a_topology, at
-from tests.unit.analysis.test_analysis_app import FakeHealth, FakeSource
+from tests.unit.analysis.fakes import FakeHealth, FakeSource
 
 
 async def test_findings_evidence_and_differences_are_told() -> None:

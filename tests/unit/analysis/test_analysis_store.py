@@ -22,7 +22,7 @@ from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from tests.support.migrations import assert_migrations_match
 from tests.unit.analysis.builders import PRIMARY, a_primary, a_replica, a_topology, at
-from tests.unit.analysis.test_analysis_app import FakeHealth, FakeSource
+from tests.unit.analysis.fakes import FakeHealth, FakeSource
 
 K = FindingKind
 

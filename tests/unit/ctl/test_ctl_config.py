@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import textwrap
 import tomllib
 from dataclasses import replace
 from pathlib import Path
@@ -23,16 +22,11 @@ from services.shared.runtime.config.configuration import internal_names, read_se
 from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.config.reloading import Reloading
 from services.shared.runtime.config.sources import drop_in_files
+from tests.unit.ctl.config_files import checked, written
 
 ROOT = Path(__file__).parents[3]
 NOT_SETTINGS = {"RECOVERY_UID", "RECOVERY_KIND", "ANALYSIS_LISTNE"}
 """Variables that hooks get, and misspelt ones in tests."""
-
-
-def written(directory: Path, text: str) -> dict[str, str]:
-    """Write the file; return the environment that names it."""
-    (directory / "primacy.toml").write_text(textwrap.dedent(text).lstrip())
-    return {"PRIMACY_CONFIG": str(directory / "primacy.toml")}
 
 
 def test_address_gives_listeners_and_endpoints(tmp_path: Path) -> None:
@@ -65,14 +59,6 @@ def test_mysql_is_configured_once_with_paths_relative_to_the_file(tmp_path: Path
 
 def test_mistake_in_the_table_of_one_service_does_not_stop_another(tmp_path: Path) -> None:
     assert read_settings(ConsensusSettings, written(tmp_path, "[recovery]\npolcy = 1"))
-
-
-def checked(directory: Path, text: str, capsys: pytest.CaptureFixture[str]) -> list[str]:
-    file = written(directory, text)["PRIMACY_CONFIG"]
-    code = run(["node", "config", "check", file, "--output", "json"])
-    mistakes = json.loads(capsys.readouterr().out)["mistakes"]
-    assert code == (1 if mistakes else 0)
-    return [": ".join(filter(None, mistake.values())).replace(f"{directory}/", "") for mistake in mistakes]
 
 
 def write_drop_in(directory: Path, name: str, text: str) -> None:

@@ -17,7 +17,7 @@ from services.discovery.settings import DiscoverySettings
 from services.recovery.settings import RecoverySettings
 from services.shared.registry.policy import Mode
 from services.shared.runtime.config.configuration import read_settings
-from tests.unit.ctl.test_ctl_named_commands import problem_of
+from tests.unit.ctl.command_texts import problem_of
 
 ORCHESTRATOR = {
     "MySQLTopologyUser": "orchestrator",

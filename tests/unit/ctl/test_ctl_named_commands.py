@@ -5,20 +5,15 @@ from __future__ import annotations
 import ast
 import json
 import re
-import shlex
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-import typer
 
 from docs.reference.pages import PAGES
-from services.ctl.app import app
+from tests.unit.ctl.command_texts import PLACEHOLDER, problem_of
 
 ROOT = Path(__file__).parents[3]
-_PRIMACY = typer.main.get_command(app)
-PLACEHOLDER = "X"
 FENCED = re.compile(r"^```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
 SHELL_BLOCK = re.compile(r"^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
 LINE = re.compile(r"^(?:\$ )?primacy ((?:[^\n#;|)\\>&]|\\\n)+)", re.MULTILINE)
@@ -29,36 +24,6 @@ RUN = re.compile(
 )
 """A command in a script, in a playbook, or behind another command."""
 INLINE = re.compile(r"`primacy\s([^`]+)`")
-
-
-def problem_of(text: str, *, complete: bool) -> str:
-    """Return why the words after `primacy` are not a command; empty = they are one.
-
-    A text may name a command or an option without its values. With `complete`, a text that has an argument must have
-    all required arguments and options, because an operator runs it as it is.
-    """
-    words = shlex.split(re.split(r">| \| ", text)[0].replace("\\\n", " "))
-    command: Any = _PRIMACY
-    while hasattr(command, "commands") and words and re.fullmatch(r"[a-z][a-z-]*", words[0]):
-        name = words.pop(0)
-        if name not in command.commands:
-            return f"there is no command {name}"
-        command = command.commands[name]
-    if hasattr(command, "commands"):
-        return ""
-    context = typer.Context(command)
-    takes_value = {name for option in command.params if not getattr(option, "is_flag", True) for name in option.opts}
-    if words and words[-1] in takes_value:
-        words.append(PLACEHOLDER)
-    try:
-        values, surplus, _ = command.make_parser(context).parse_args(list(words))
-    except Exception as error:  # noqa: BLE001  Typer does not export the errors of its parser.
-        return str(error)
-    if set(surplus) - {"…"}:
-        return f"surplus arguments {surplus}"
-    has_argument = any(values.get(word.name) for word in command.params if word.param_type_name == "argument")
-    missing = [parameter.name for parameter in command.params if parameter.required and not values.get(parameter.name)]
-    return f"{missing} missing" if complete and has_argument and missing and "…" not in words else ""
 
 
 def strings_of(module: Path) -> Iterator[str]:

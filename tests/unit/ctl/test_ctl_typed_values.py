@@ -32,7 +32,7 @@ from services.shared.runtime.security.certificates import Signer, new_key
 from services.shared.runtime.security.enrollment import Invitation
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from tests.unit.ctl.test_ctl_config import checked, written
+from tests.unit.ctl.config_files import checked, written
 
 BOM = "\ufeff"
 ROOT_PEM = Signer.root_certificate(new_key(), datetime.datetime(2027, 1, 1, tzinfo=datetime.UTC))

@@ -18,8 +18,8 @@ from services.shared.runtime.system import RealSystem
 from services.shared.topology.key import InstanceKey
 from tests.support.mysql_stand_in import mysql_stand_in
 from tests.unit.discovery.fleets import REFUSED, instance, key
-from tests.unit.discovery.probe.test_discovery_bad_days import CONNECTION, SIZES, Signals, listener, probe
-from tests.unit.discovery.probe.test_discovery_probe import Server
+from tests.unit.discovery.probe.answers import Server
+from tests.unit.discovery.probe.probers import CONNECTION, SIZES, Signals, listener, probe
 from tests.unit.discovery.watched_fleet import Watched, run_virtually, settings_for
 
 POLLS = 720

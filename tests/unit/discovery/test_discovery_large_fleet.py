@@ -23,8 +23,8 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import SuspicionCause
 from services.shared.topology.role import Role
-from tests.unit.discovery.core.topology.test_discovery_topology import topology_of
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, recorded, result, uuid
+from tests.unit.discovery.readings import topology_of
 from tests.unit.discovery.watched_fleet import (
     LoopClock,
     NoStore,

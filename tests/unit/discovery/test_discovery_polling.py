@@ -26,8 +26,8 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, SuspicionCause
 from services.shared.topology.server import Flavor
-from tests.unit.discovery.core.topology.test_discovery_several_endpoints import read
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, uuid
+from tests.unit.discovery.readings import read
 from tests.unit.discovery.watched_fleet import (
     ScriptedProber,
     ScriptedRunner,

@@ -18,7 +18,7 @@ from services.gateway.settings import GatewaySettings
 from services.shared.runtime.security.certificates import key_id, read_key
 from services.shared.runtime.security.identification import service_user
 from tests.support.http import client_tls, fetch
-from tests.unit.gateway.test_gateway_rpc import DISCOVERY, Discovery, gateway
+from tests.unit.gateway.gateways import DISCOVERY, Discovery, gateway
 
 
 async def test_new_connections_see_renewed_certificates_and_authorities(tmp_path: Path) -> None:

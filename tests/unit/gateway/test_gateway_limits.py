@@ -21,7 +21,7 @@ from services.gateway.settings import GatewaySettings
 from services.gateway.wrong_tokens import BURST, INTERVAL_S
 from services.shared.runtime.process import raise_file_limit
 from tests.support.http import client_tls, fetch
-from tests.unit.gateway.test_gateway_rpc import DISCOVERY, Discovery, gateway
+from tests.unit.gateway.gateways import DISCOVERY, Discovery, gateway
 
 _WHOLE = b"GET /a HTTP/1.1\r\nhost: a\r\n\r\n"
 

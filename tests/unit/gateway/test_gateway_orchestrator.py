@@ -23,7 +23,7 @@ from services.shared.runtime.errors import ClusterUnknown
 from services.shared.runtime.security.roles import TOKEN_PREFIX
 from services.shared.topology.convert import key_from_proto
 from tests.support.http import client_tls, fetch
-from tests.unit.gateway.test_gateway_rpc import Discovery, gateway
+from tests.unit.gateway.gateways import Discovery, gateway
 
 
 def server(host: str, source: str = "") -> pb.Instance:

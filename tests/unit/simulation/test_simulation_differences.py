@@ -5,12 +5,13 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import re
+from pathlib import Path
 
 import pytest
 
-from tests.contract import test_contract_server_model as contract
 from tests.simulation.model.differences import Release
 
+CONTRACT = Path(__file__).parents[2] / "contract" / "test_contract_server_model.py"
 DIFFERENCES = [field.name for field in dataclasses.fields(Release) if field.name not in ("flavor", "version")]
 
 
@@ -21,4 +22,4 @@ def test_a_difference_cites_its_contract_test_or_says_why_it_has_none(name: str)
     description = " ".join(entry[0].split())
     if "Not tested: " not in description:
         assert f"`test_{name}`" in description
-        assert hasattr(contract, f"test_{name}")
+        assert f"def test_{name}(" in CONTRACT.read_text()

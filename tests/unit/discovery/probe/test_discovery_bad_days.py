@@ -3,88 +3,35 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
 from datetime import timedelta
 
 import pytest
 
 from lab.eventually import eventually
-from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
+from services.discovery.core.model import ProbeFailure
 from services.discovery.core.scheduling.schedule import Pool, ProbePriority, Rank
 from services.discovery.probe.operator_queries import OperatorQueries
 from services.discovery.probe.prober import PymysqlProber
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.runtime.system import RealSystem
 from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, SuspicionCause
 from tests.support.calls import counted_calls
 from tests.support.mysql_stand_in import mysql_stand_in
-from tests.unit.discovery.probe.test_discovery_probe import UUID, Server
-
-DEADLINE = timedelta(seconds=2)
-ROUTINE, SUSPECT = ProbePriority(Pool.ROUTINE, Rank.LEAF), ProbePriority(Pool.SUSPECT, Rank.LEAF)
-CONNECTION = ConnectionSettings("user", "", connect_timeout=timedelta(seconds=30), read_timeout=timedelta(seconds=30))
-SIZES = {Pool.BURST: 1, Pool.PRIMARY: 1, Pool.ROUTINE: 2, Pool.SUSPECT: 2}
-
-
-class Signals(list[tuple[InstanceKey, SuspicionCause]]):
-    """What the prober signalled."""
-
-    def __call__(self, key: InstanceKey, cause: SuspicionCause) -> None:
-        self.append((key, cause))
-
-
-@pytest.fixture
-def signals() -> Signals:
-    return Signals()
-
-
-@pytest.fixture
-async def prober(signals: Signals, caplog: pytest.LogCaptureFixture) -> AsyncIterator[PymysqlProber]:
-    made = PymysqlProber(CONNECTION, SIZES, RealSystem(), signals)
-    yield made
-    await made.close()
-    assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
-
-
-async def probe(
-    prober: PymysqlProber, key: InstanceKey, slot: ProbePriority = ROUTINE, deadline: timedelta = DEADLINE
-) -> ProbeResult:
-    return await prober.probe(key, ProbeDepth.FULL, deadline, slot, lambda: None)
-
-
-@contextmanager
-def listener(behave: Callable[[socket.socket], None]) -> Iterator[InstanceKey]:
-    """Something that listens, and does the same to every client until the block ends."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        clients: list[socket.socket] = []
-
-        def serve(client: socket.socket) -> None:
-            with suppress(OSError):
-                behave(client)
-
-        def accept() -> None:
-            with suppress(OSError):
-                while True:
-                    client, _ = server.accept()
-                    clients.append(client)
-                    threading.Thread(target=serve, args=(client,), daemon=True).start()
-
-        accepting = threading.Thread(target=accept)
-        accepting.start()
-        try:
-            yield InstanceKey("127.0.0.1", server.getsockname()[1])
-        finally:
-            server.shutdown(socket.SHUT_RDWR)
-            accepting.join(10)
-            for client in clients:
-                client.close()
+from tests.unit.discovery.probe.answers import UUID, Server
+from tests.unit.discovery.probe.probers import (
+    CONNECTION,
+    DEADLINE,
+    ROUTINE,
+    SUSPECT,
+    Signals,
+    listener,
+    probe,
+)
 
 
 def packet(payload: bytes, number: int = 0) -> bytes:

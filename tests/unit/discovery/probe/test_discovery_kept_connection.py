@@ -23,10 +23,8 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.server import Flavor
 from tests.support.mysql_stand_in import Answer, mysql_stand_in
-from tests.unit.discovery.probe.test_discovery_bad_days import ROUTINE, prober, signals
-from tests.unit.discovery.probe.test_discovery_probe import CONNECTION, UUID, Server, read, session_with
-
-__all__ = ["prober", "signals"]
+from tests.unit.discovery.probe.answers import CONNECTION, UUID, Server, read, session_with
+from tests.unit.discovery.probe.probers import ROUTINE
 
 
 async def routine(prober: PymysqlProber, key: InstanceKey, deadline_s: float = 20) -> ProbeResult:

@@ -9,10 +9,10 @@ import pytest
 
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from tests.support.recovery.failovers import recovery
 from tests.support.recovery.node import Node, dead_primary, running
 from tests.support.recovery.side_effect_handlers import FakeCompanion, hook, side_effect_handlers
 from tests.support.recovery.topologies import CLUSTER, NOW, P
-from tests.unit.recovery.core.procedures.engine.test_recovery_machine import recovery
 
 RECOVERY_ID = "0b8e4d3a-0000-4000-8000-00000000000a"
 

@@ -10,10 +10,10 @@ from services.recovery.core.model.steps.command import Command
 from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.execute.waiting import ProgressDeadline
 from tests.support.recovery.driven import Journal, drive
+from tests.support.recovery.failovers import fleet_of_three, recovery
+from tests.support.recovery.switchovers import fleet_of_three as healthy_fleet
+from tests.support.recovery.switchovers import recovery as switchover
 from tests.support.recovery.topologies import NOW
-from tests.unit.recovery.core.procedures.engine.test_recovery_machine import fleet_of_three, recovery
-from tests.unit.recovery.core.procedures.test_recovery_switchover import fleet_of_three as healthy_fleet
-from tests.unit.recovery.core.procedures.test_recovery_switchover import recovery as switchover
 
 SEEN = ((1.0, "1-5"), (9.0, "1-6"), (18.0, "1-6"), (19.0, "1-6"))
 """When the applier was looked at, and what it had applied."""

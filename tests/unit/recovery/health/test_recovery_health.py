@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, ClusterConditions, Condition, LostDataCenter
-from primacy.consensus.v1.consensus_pb2 import GetStatusResponse
 from primacy.consensus.v1.registry_pb2 import Setting
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import node_report_pb2
@@ -22,12 +21,11 @@ from services.recovery.clients.node_files import hook_problems
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
 from services.recovery.core.model.planned_work import PlannedWork
-from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.verification import TableResult, Verification
 from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.health.accounts import ReplicationUser, find_account_problems, find_rejoin_problems
 from services.recovery.health.budget import Budget
-from services.recovery.health.group import GroupView, report_disk_nearly_full, why_blind
+from services.recovery.health.group import report_disk_nearly_full, why_blind
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.passwords import find_expiring_passwords, report_long_password
 from services.recovery.health.readiness import report_failed_login
@@ -45,10 +43,9 @@ from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import SemiSync
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
-from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.node import FINDING, Node
+from tests.support.recovery.health_scene import Scene, report
+from tests.support.recovery.node import FINDING
 from tests.support.recovery.topologies import (
-    ACKER,
     CLUSTER,
     NOW,
     READ,
@@ -62,39 +59,7 @@ from tests.support.recovery.topologies import (
     record_of,
     replica,
     snapshot,
-    uuid,
 )
-
-
-def report(node: str, **changes: Any) -> node_report_pb2.NodeReport:
-    fields: dict[str, Any] = {"has_readings": True, "state_digest": "aa", "checked_cluster_ids": [CLUSTER], **changes}
-    return node_report_pb2.NodeReport(node=node, **fields)
-
-
-class Scene:
-    """A healthy cluster and a group of two nodes, as node1 knows them."""
-
-    def __init__(self, semi_sync: SemiSync = SEMI_SYNC) -> None:
-        replicas = [replica(name, io_state=ThreadState.ON, semi_sync=ACKER) for name in "ab"]
-        servers = (primary(reading=READ, semi_sync=semi_sync), *replicas)
-        self.node, self.now = Node(FakeFleet(*servers)), NOW
-        self.state = self.node.node_state
-        self.state.replace_topology(snapshot(*servers))
-        self.state.change_primaries([ClusterRecord(CLUSTER, "shop", P, uuid(1), 1)], first=True)
-        proven = [Condition(type=kind, status=Condition.STATUS_TRUE) for kind in ANALYSIS_CONDITION_TYPES]
-        self.state.change_conditions([ClusterConditions(cluster_id=CLUSTER, conditions=proven)], first=True)
-        status = GetStatusResponse(quorum_have=2, quorum_need=2)
-        self.view = GroupView(report("node1", holds_lease=True), status, {"node2": report("node2")})
-        self.monitor = HealthMonitor(self.node.app, lambda: self.view, lambda: self.now)
-
-    async def verdict(self, after_s: float = 0) -> int:
-        self.now += timedelta(seconds=after_s)
-        await self.monitor.refresh()
-        return self.monitor.fleet.verdict
-
-    @property
-    def ready(self) -> Condition:
-        return self.monitor.clusters[CLUSTER].conditions[-1]
 
 
 @pytest.mark.parametrize(

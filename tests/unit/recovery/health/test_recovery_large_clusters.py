@@ -20,6 +20,7 @@ from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import MariadbGtidState
 from tests.support.calls import counted_calls
+from tests.support.recovery.health_scene import Scene
 from tests.support.recovery.topologies import (
     ACKER,
     CLUSTER,
@@ -37,7 +38,6 @@ from tests.support.recovery.topologies import (
     snapshot,
     uuid,
 )
-from tests.unit.recovery.health.test_recovery_health import Scene
 
 
 def star(replica_count: int, *, mariadb: bool = False, **changes: Any) -> list[Instance]:

@@ -23,37 +23,9 @@ from services.shared.topology.reading import SuspicionCause
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor, ServerSettings
 from services.shared.topology.value import altered
-from tests.unit.discovery.fleets import REFUSED, at, instance, key, result, uuid
+from tests.unit.discovery.fleets import REFUSED, at, key, result, uuid
+from tests.unit.discovery.readings import BOOT_S, read
 from tests.unit.discovery.watched_fleet import Watched, run_virtually
-
-BOOT_S = -1000.0
-
-
-def read(
-    name: str,
-    *sources: str,
-    of: str = "",
-    started_s: float = BOOT_S,
-    port: int = 3306,
-    at_s: float = 0,
-    **facts: object,
-) -> Instance:
-    """What a probe shows at an endpoint of the server `of`, which was started at a time."""
-    server = of or name
-    seen = instance(name, *sources, server_uuid=uuid(server), server_id=ord(server[0]))
-    channels = tuple(
-        altered(channel, source_uuid=uuid({"vip": "p"}.get(source, source)))
-        for source, channel in zip(sources, seen.channels, strict=True)
-    )
-    return altered(
-        seen,
-        hostname=f"host-of-{server}",
-        settings=ServerSettings(port=port),
-        uptime=timedelta(seconds=round(at_s - started_s)),
-        gtid_read_time=at(at_s),
-        channels=channels,
-        **facts,
-    )
 
 
 def taken(*seen: Instance) -> tuple[Topology, ResultMerger]:

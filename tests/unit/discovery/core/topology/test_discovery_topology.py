@@ -24,17 +24,10 @@ from services.shared.topology.server import Flavor, MariadbGtidState
 from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, recorded, result, uuid
+from tests.unit.discovery.readings import LIMITS, topology_of
 
-LIMITS = ProbeLimits(poll=timedelta(seconds=5), grace=timedelta(seconds=1))
 P, R1, R2, R3 = instance("p"), instance("r1", "p"), instance("r2", "p"), instance("r3", "r2")
 P_CLUSTER = make_cluster_id(uuid("p"))
-
-
-def topology_of(*instances: Instance, remembered: StoredTopology | None = None) -> Topology:
-    topology = Topology(LIMITS, remembered)
-    for number, one in enumerate(instances):
-        topology.apply(result(one, at_s=number))
-    return topology
 
 
 def depths(topology: Topology) -> dict[str, int | None]:

@@ -20,14 +20,13 @@ from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.recovery.core.procedures.switchover import get_client_wait
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
 from services.shared.registry.policy import LossRule, Policy
-from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
-from services.shared.topology.instance import Instance
+from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.server import MariadbGtidState, SemiSync
 from tests.support.recovery.driven import Crash, Journal, drive, resumed
 from tests.support.recovery.fleet import FakeFleet
+from tests.support.recovery.switchovers import TO_A, UNFILTERED, fleet_of_three, healthy, recovery
 from tests.support.recovery.topologies import (
     ACKER,
-    CLUSTER,
     NOW,
     READ,
     SEMI_SYNC,
@@ -38,27 +37,8 @@ from tests.support.recovery.topologies import (
     mariadb_primary,
     mariadb_replica,
     primary,
-    replica,
     uuid,
 )
-
-TO_A: Final = RecoveryOptions(successor=key("a"))
-UNFILTERED: Final = ChannelSettings(filters=ReplicationFilters())
-
-
-def healthy(name: str, received: int = 100, **facts: Any) -> Instance:
-    return replica(name, received, **{"io_state": ThreadState.ON, "lag": timedelta(), **facts})
-
-
-def fleet_of_three(**facts: Any) -> FakeFleet:
-    return FakeFleet(primary(**{"reading": READ, **facts}), healthy("a", settings=UNFILTERED), healthy("b"))
-
-
-def recovery(options: RecoveryOptions = TO_A) -> Recovery:
-    kind = RecoveryKind.SWITCHOVER
-    return Recovery(
-        "r-1", kind, CLUSTER, P, failed_server_uuid=uuid(1), start_time=NOW, fencing_token=7, options=options
-    )
 
 
 def run(

@@ -12,8 +12,8 @@ from services.shared.topology.channel import ThreadState
 from services.shared.topology.identity import mariadb_server_uuid
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
+from tests.support.recovery.node import node_with
 from tests.support.recovery.topologies import CLUSTER, READ, key, mariadb_primary, mariadb_replica, record_of
-from tests.unit.recovery.core.rules.test_recovery_decide import node_with
 
 
 def derived(server: Instance) -> Instance:

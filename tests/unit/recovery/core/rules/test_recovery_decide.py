@@ -26,7 +26,7 @@ from services.recovery.core.rules.decision.notes import UNTIL_ACKNOWLEDGED, make
 from services.recovery.core.rules.rules import TABLES
 from services.shared.group.record import Closure, Pause, unix_ms_of
 from services.shared.registry.items import Scope
-from services.shared.registry.policy import Durability, LossRule, Mode, Policy
+from services.shared.registry.policy import Durability, LossRule, Mode
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
 from services.shared.topology.convert import key_to_proto
@@ -42,8 +42,7 @@ from services.shared.topology.server import (
     MariadbGtidState,
     ServerSettings,
 )
-from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.node import FINDING, Node
+from tests.support.recovery.node import FINDING, node_with
 from tests.support.recovery.topologies import (
     ACKER,
     CLUSTER,
@@ -86,13 +85,6 @@ BLOCKED = replace(
     semi_sync=replace(SEMI_SYNC, timeout=FOREVER, clients=0),
     reading=replace(READ, last_seen_time=utc_now() - timedelta(minutes=1)),
 )
-
-
-def node_with(*servers: Instance, record: ClusterRecord | None, mode: Mode = Mode.ACT, **policy: Any) -> Node:
-    node = Node(FakeFleet(*servers), mode, planning=Policy(**policy))
-    if record is not None:
-        node.publish(record)
-    return node
 
 
 def decided(

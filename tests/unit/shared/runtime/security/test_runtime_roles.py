@@ -29,6 +29,7 @@ from services.shared.runtime.rpc.trust_source import TrustSource
 from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.security.certificates import key_id, read_key
 from services.shared.runtime.security.roles import INTERNAL_SERVICES, REQUIRED, Role
+from tests.support.tls_stubs import secure_channel, stub
 
 PROTOS = Path(__file__).parents[5] / "protos"
 FILES = [
@@ -71,17 +72,6 @@ class Discovery(discovery_pb2_grpc.DiscoveryServiceServicer):
     async def ClearNames(self, request: Any, context: Any) -> discovery_pb2.ClearNamesResponse:
         self.caller = current_caller().name
         return discovery_pb2.ClearNamesResponse()
-
-
-def secure_channel(port: int, certificate: Certificate) -> grpc.aio.Channel:
-    credentials = grpc.ssl_channel_credentials(
-        certificate.ca.read_bytes(), certificate.key.read_bytes(), certificate.cert.read_bytes()
-    )
-    return grpc.aio.secure_channel(f"127.0.0.1:{port}", credentials, (("grpc.ssl_target_name_override", "node1"),))
-
-
-def stub(port: int, certificate: Certificate) -> discovery_pb2_grpc.DiscoveryServiceAsyncStub:
-    return discovery_pb2_grpc.DiscoveryServiceStub(secure_channel(port, certificate))
 
 
 def settings_of(own: Certificate) -> ServiceSettings:

@@ -20,14 +20,11 @@ from services.shared.registry.policy import DEFAULT_POLICY, LossRule, Policy
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.driven import Crash, Journal, drive, resumed
+from tests.support.recovery.failovers import fleet_of_three, recovery
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, gtids, key, primary, replica, uuid
+from tests.support.recovery.topologies import NOW, P, cluster_of, gtids, key, primary, replica, uuid
 
 NO_WAIT: Final = Policy(replica_wait=timedelta())
-
-
-def recovery(kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY) -> Recovery:
-    return Recovery("r-1", kind, CLUSTER, P, failed_server_uuid=uuid(1), start_time=NOW, fencing_token=7)
 
 
 def run(
@@ -37,12 +34,6 @@ def run(
     journal = journal or Journal(machine.recovery)
     drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet, commands)
     return machine.recovery
-
-
-def fleet_of_three() -> FakeFleet:
-    fleet = FakeFleet(primary(), replica("a", 110), replica("b", 90, executed=85), replica("c", 100))
-    fleet.dead.add(P)
-    return fleet
 
 
 def kinds(finished: Recovery, state: StepState = StepState.DONE) -> list[str]:
