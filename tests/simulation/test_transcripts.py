@@ -64,6 +64,20 @@ def test_rebuild_succeeds_after_a_cancelled_call_of_its_hook() -> None:
 
 
 @pytest.mark.quick
+def test_a_transcript_has_the_default_durability_or_says_why_not() -> None:
+    unexplained = []
+    for path in paths():
+        transcript = Transcript.parse(path.read_text())
+        scenario = transcript.scenario
+        options = {*scenario.policy.value.split(), *scenario.layout.fleet_policy.split()}
+        has_default = scenario.has_default_durability and options.isdisjoint({"--durability", "--loss"})
+        if not has_default and not transcript.why_declined:
+            unexplained.append(path.stem)
+
+    assert unexplained == [], "let these run the default, or add the line `declines_default REASON`"
+
+
+@pytest.mark.quick
 def test_the_scenario_of_a_seed_is_read_back_from_its_transcript() -> None:
     for scenario in map(draw, range(0, 1_200_000, 3989)):
         parsed = Transcript.parse(str(Transcript(scenario))).scenario

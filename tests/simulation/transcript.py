@@ -3,6 +3,7 @@
     # A comment says what the round is about.
     topology p@dc1 -> r1@dc2          a field of `Layout` or `Scenario`, unless it has its default
     day rare                          only safety and truth are judged; other faults appear in the output as `LIMIT`
+    declines_default the reason       the round needs another durability; without this line it has the default
     xfail two_writers: the reason     a violation that is a known fault of the product
     reaches step=fence instance=p     a milestone: a part of a line of the verbose timeline, after the previous one
     after 1.5 s: kill hold_s=3        an `Event`: the pause before it, the action, `secondary`, and its other fields
@@ -56,6 +57,7 @@ class Transcript:
         comment: Its first lines, without `#`.
         known_faults: The violations that the round has until the product is repaired, each with its cause.
         milestones: What the round is about. A change of timing can remove that, which a rewrite must not accept.
+        why_declined: Why the round does not have the default durability.
     """
 
     scenario: Scenario
@@ -63,13 +65,15 @@ class Transcript:
     known_faults: Mapping[Violation, str] = field(default_factory=dict)
     output: str = ""
     milestones: tuple[str, ...] = ()
+    why_declined: str = ""
 
     @classmethod
     def parse(cls, text: str) -> Transcript:
         """Return the transcript in a text; raise `KeyError` or `ValueError` for an unknown name or value."""
         head, _, output = text.partition(_RULE)
         comments, known_faults, events, values = [], {}, [], {"name": "transcript", "seed": "0"}
-        milestones = []
+        milestones, why_declined = [], ""
+        values["has_default_durability"] = "yes"
         for line in filter(None, head.splitlines()):
             word, _, rest = line.partition(" ")
             if word == "#":
@@ -79,6 +83,8 @@ class Transcript:
                 known_faults[Violation(violation)] = cause
             elif word == "reaches":
                 milestones.append(rest)
+            elif word == "declines_default":
+                values["has_default_durability"], why_declined = "no", rest
             elif word == "after":
                 events.append(_parse_event(rest))
             else:
@@ -86,7 +92,7 @@ class Transcript:
         of_layout = {name: values.pop(name) for name in typing.get_type_hints(Layout) if name in values}
         layout = Layout(**_parse_fields(Layout, of_layout))
         scenario = Scenario(layout=layout, events=tuple(events), **_parse_fields(Scenario, values))
-        return cls(scenario, "\n".join(comments), known_faults, output, tuple(milestones))
+        return cls(scenario, "\n".join(comments), known_faults, output, tuple(milestones), why_declined)
 
     def play(self) -> Outcome:
         return play(self.scenario, verbose=bool(self.milestones))
@@ -100,6 +106,9 @@ class Transcript:
         layout = self.scenario.layout
         values = {"topology": layout.topology, "flavor": _format(layout.flavor)}
         values |= _format_fields(layout, "name") | _format_fields(self.scenario, "layout", "events")
+        values.pop("has_default_durability", None)
+        if not self.scenario.has_default_durability:
+            values = {"declines_default": self.why_declined} | values
         lines = [
             *(f"# {line}".rstrip() for line in self.comment.splitlines()),
             *(f"xfail {violation}: {cause}" for violation, cause in self.known_faults.items()),
