@@ -106,7 +106,19 @@ def _sentences(item: Any, named: str) -> tuple[str, str]:
 
 
 def _until(item: registry_pb2.InstancePromotionRule | registry_pb2.Pool | registry_pb2.Policy) -> str:
-    return f", until {time_text(item.expire_time)}" if item.HasField("expire_time") else ""
+    return f", until {time_text(item.expire_time)}{_afterwards(item)}" if item.HasField("expire_time") else ""
+
+
+def _afterwards(item: registry_pb2.InstancePromotionRule | registry_pb2.Pool | registry_pb2.Policy) -> str:
+    if not item.HasField("permanent"):
+        return ""
+    match item.permanent:
+        case registry_pb2.InstancePromotionRule(rule=rule):
+            return f"; then {enum_word(topology_pb2.PromotionRule, rule)}"
+        case registry_pb2.Pool(instances=instances):
+            return f"; then {', '.join(map(endpoint_text, instances)) or 'empty'}"
+        case policy:
+            return f"; then {_policy_fields(policy)}"
 
 
 def _downtime(item: registry_pb2.Downtime) -> Cells:
@@ -175,7 +187,7 @@ def scope_text(item: registry_pb2.Policy | registry_pb2.Downtime | policy_pb2.Po
 
 def _expiry(item: registry_pb2.InstancePromotionRule | registry_pb2.Pool | registry_pb2.Policy) -> Cell:
     stamp: Timestamp = item.expire_time
-    return warn(f"until {time_text(stamp)}") if item.HasField("expire_time") else "until deleted"
+    return warn(f"until {time_text(stamp)}{_afterwards(item)}") if item.HasField("expire_time") else "until deleted"
 
 
 SWITCH_ON: Final = "primacy setting set recoveries on --reason WHY"

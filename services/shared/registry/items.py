@@ -263,6 +263,13 @@ def expires(item: Any) -> bool:
     return hasattr(item, "expire_time") and item.HasField("expire_time")
 
 
+def permanent_of(item: Any) -> Any:
+    """Return an item as it is without its temporary values; None = it has no others."""
+    if not expires(item):
+        return item
+    return item.permanent if item.HasField("permanent") else None
+
+
 def holds_at(span: pb.Downtime, now: datetime) -> bool:
     """Return whether a downtime has begun and has not ended."""
     # One that was not scheduled has begun, also if the wall clock was set back since, or the leader's clock is ahead.

@@ -246,7 +246,7 @@ policy_to_proto, _from_proto = mapping(
     Policy,
     pb.Policy,
     names={"sources": "", "is_shared_backend": "", "other_group": "", "has_default_durability": ""},
-    without=("fleet", "cluster_id", "cluster", "instance", "expire_time", "written", "etag"),
+    without=("fleet", "cluster_id", "cluster", "instance", "expire_time", "permanent", "written", "etag"),
 )
 
 

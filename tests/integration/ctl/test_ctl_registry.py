@@ -230,6 +230,9 @@ async def test_policy_set_keeps_the_other_fields_of_the_scope(ask: Ask) -> None:
     assert "max_lost_transactions" not in policy
     assert "would set" in await ask(f"{set_policy} --mode advise --plan")
     assert policy in (await as_json(ask, "policy list --fresh"))["policies"]
-    assert "expires as a whole" in await ask(f"{set_policy} --mode observe --for 1h", code=2)
+    temporary = await as_json(ask, f"{set_policy} --mode observe --for 1h")
+    assert (temporary["move_events"], temporary["permanent"]["move_events"]) == (False, False)
+    assert "; then loss availability-first" in " ".join((await ask("policy list --fresh")).split())
+    assert "all end together" in await ask(f"{set_policy} --replica-wait 1s --for 2h", code=2)
     assert "move_events" not in await as_json(ask, f"{set_policy} --mode observe --replace")
     await as_json(ask, f"policy delete {CLUSTER}")

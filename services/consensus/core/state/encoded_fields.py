@@ -6,6 +6,7 @@ described in https://protobuf.dev/programming-guides/encoding/.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 _VARINT: Final = 0
@@ -31,6 +32,28 @@ def fields_by_number(data: bytes) -> dict[int, bytes]:
         fields[number] = fields.get(number, b"") + data[start:end]
         start = end
     return fields
+
+
+def join_fields(fields: Mapping[int, bytes]) -> bytes:
+    """Return the message with these records; the reverse of `fields_by_number`."""
+    return b"".join(data for _, data in sorted(fields.items()))
+
+
+def encode_field(number: int, payload: bytes) -> bytes:
+    """Return the record of a text or a message."""
+    return _encode_varint(8 * number + _LENGTH_DELIMITED) + _encode_varint(len(payload)) + payload
+
+
+def payload_of(record: bytes) -> bytes:
+    """Return the text or message of one record; the reverse of `encode_field`."""
+    _, end = _varint(record, 0)
+    _, end = _varint(record, end)
+    return record[end:]
+
+
+def _encode_varint(number: int) -> bytes:
+    rest, lowest = divmod(number, 0x80)
+    return bytes([lowest | 0x80]) + _encode_varint(rest) if rest else bytes([lowest])
 
 
 def _varint(data: bytes, start: int) -> tuple[int, int]:

@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 from google.protobuf.message_factory import GetMessageClass
-from msgspec import UNSET, Struct
+from msgspec import UNSET, Struct, UnsetType
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.consensus.core.errors import (
@@ -36,8 +36,16 @@ from services.consensus.core.state.commands import (
     RemoveItem,
     WriteDeclarations,
 )
-from services.consensus.core.state.encoded_fields import fields_by_number
+from services.consensus.core.state.encoded_fields import fields_by_number, join_fields
 from services.consensus.core.state.rows import ITEMS, REVISIONS, Change, ChangeIndex, Row, RowsOf, delete, put
+from services.consensus.core.state.temporary import (
+    LAYERED_KINDS,
+    Fields,
+    Permanent,
+    find_temporary_numbers,
+    join_layers,
+    split_layers,
+)
 from services.shared.group_version import MIN_GROUP_VERSION, GroupVersion
 from services.shared.mapping import milliseconds_to_time
 from services.shared.mysql.pins import extends
@@ -64,15 +72,17 @@ class Item(Struct, frozen=True, dict=True):
     Attributes:
         kind: Field of `RegistryItem`.
         key: Identifies the item among those of its kind, such as `instance:db1:3306`.
-        data: The encoded message, without the fields in `FROM_LOG`.
+        data: The encoded message, without the fields in `FROM_LOG` except `permanent`.
         begin_ms: Start, Unix milliseconds.
         end_ms: First millisecond after its end; None = it has no end.
         log_index: Log index that wrote it.
         write_ms: The log's clock at that entry, Unix milliseconds.
     """
 
-    FROM_LOG: ClassVar[frozenset[str]] = frozenset({"begin_time", "end_time", "expire_time", "written", "etag"})
-    """Fields of the messages that are filled in from the other columns."""
+    FROM_LOG: ClassVar[frozenset[str]] = frozenset(
+        {"begin_time", "end_time", "expire_time", "permanent", "written", "etag"}
+    )
+    """Fields of the messages that no request sets: they are filled in from the other columns, or the replaced item."""
 
     kind: str
     key: str
@@ -91,6 +101,14 @@ class Item(Struct, frozen=True, dict=True):
     def ended_at(self, now_ms: int) -> bool:
         """Return whether the item has ended; its row is deleted with one of the next entries."""
         return self.end_ms is not None and self.end_ms <= now_ms
+
+    def as_expired(self, index: int, now_ms: int) -> Item | None:
+        """Return the permanent item that takes the place of this one at its end; None = there is none."""
+        permanent = split_layers(self.kind, self.data)[1] if self.kind in LAYERED_KINDS else None
+        if permanent is None:
+            return None
+        data = join_fields(permanent.fields)
+        return Item(self.kind, self.key, data, now_ms, None, permanent.owner, permanent.reason, index, now_ms)
 
     @cached_property
     def value(self) -> Any:
@@ -304,12 +322,16 @@ class Registry:
         return self._ends[0][0] if self._ends else None
 
     def end_due(self, index: int, now_ms: int) -> tuple[Change, ...]:
-        """Delete expired items, the earliest first; those beyond `MAX_ENDED` remain for the next entries."""
+        """End expired items, the earliest first; those beyond `MAX_ENDED` remain for the next entries."""
         ended: list[Change] = []
         while len(ended) < MAX_ENDED and (due_ms := self.due_ms) is not None and due_ms <= now_ms:
             _, kind, key = heapq.heappop(self._ends)
-            del self._items[kind][key]
-            ended.append(delete(ITEMS, (kind, key)))
+            permanent = self._items[kind].pop(key).as_expired(index, now_ms)
+            if permanent is None:
+                ended.append(delete(ITEMS, (kind, key)))
+            else:
+                self._insert(permanent)
+                ended.append(put(ITEMS, msgspec.structs.astuple(permanent)))
         return self._noted(index, tuple(ended))
 
     def write(self, index: int, now_ms: int, command: RegistryCommand) -> Outcome:
@@ -376,12 +398,22 @@ class Registry:
         if isinstance(command, RemoveItem):
             return self.get(command.kind, command.key) or ItemUnknown(command.kind, command.key)
         item = _written_item(index, now_ms, command)
-        sets_degrade_after = isinstance(item, Item) and item.kind == POLICY and item.value.degrade_after.ByteSize()
-        if isinstance(item, Item) and command.mask is not UNSET:
+        if isinstance(item, DomainError):
+            return item
+        sets_degrade_after = item.kind == POLICY and item.value.degrade_after.ByteSize() > 0
+        # Earlier entries of the log keep their outcome.
+        if held is not None and held.kind in LAYERED_KINDS and self._group_version() >= GroupVersion.V0_5:
+            item = _layered_item(held, item, command.mask)
+        elif command.mask is not UNSET:
             item = _updated_item(held, item, command.mask)
         if isinstance(item, DomainError):
             return item
-        return self.refusal(item, sets_degrade_after=bool(sets_degrade_after)) or item
+        if refusal := self.refusal(item, sets_degrade_after=sets_degrade_after):
+            return refusal
+        permanent = item.as_expired(index, now_ms)
+        if permanent is None or command.duration_ms is not None:  # The command has changed no permanent value.
+            return item
+        return self.refusal(permanent, sets_degrade_after=False) or item
 
     def refusal(self, item: Item, *, sets_degrade_after: bool) -> DomainError | None:
         """Return why an item cannot be stored beside the others; None = it can."""
@@ -400,7 +432,9 @@ class Registry:
 
     def _held(self, now_ms: int, command: RegistryCommand) -> Item | None:
         item = self.get(command.kind, command.key)
-        return None if item is None or item.ended_at(now_ms) else item
+        if item is not None and item.ended_at(now_ms):
+            return item.as_expired(item.log_index, now_ms)
+        return item
 
     def _insert(self, item: Item) -> None:
         self._items[item.kind][item.key] = item
@@ -448,5 +482,40 @@ def _updated_item(held: Item | None, written: Item, mask: ItemMask) -> Item | Do
         return Contradiction(
             "expire_after", f"a {written.kind} expires as a whole: also give its other fields, or replace it"
         )
-    data = b"".join(data for _, data in sorted((kept | new).items()))
-    return msgspec.structs.replace(written, data=data, end_ms=written.end_ms if mask.lifetime else held.end_ms)
+    end_ms = written.end_ms if mask.lifetime else held.end_ms
+    return msgspec.structs.replace(written, data=join_fields(kept | new), end_ms=end_ms)
+
+
+def _layered_item(held: Item, written: Item, mask: ItemMask | UnsetType) -> Item | DomainError:
+    """Return the result of a write in which a lifetime applies only to the written values; see `temporary`."""
+    fields, permanent = split_layers(held.kind, held.data)
+    new = fields_by_number(written.data)
+
+    def build(fields: Fields, permanent: Permanent | None, end_ms: int | None) -> Item:
+        data = join_layers(held.kind, fields, None if end_ms is None else permanent)
+        return msgspec.structs.replace(written, data=data, end_ms=end_ms)
+
+    if mask is not UNSET and not mask.numbers:  # Only the lifetime changes, which is then that of all values.
+        return build(fields, permanent, written.end_ms if mask.lifetime else held.end_ms)
+    if held.end_ms is None:
+        permanent = Permanent(fields, held.owner, held.reason)
+    if mask is UNSET:
+        return build(new, permanent, written.end_ms)
+
+    named = set(mask.numbers)
+    key = new.keys() - named
+    temporary = find_temporary_numbers(fields, permanent) - key
+    fields = {number: data for number, data in fields.items() if number not in named} | new
+    if written.end_ms is not None:
+        if temporary - named:
+            problem = f"the {held.kind} has other temporary values, which all end together: give them too"
+            return Contradiction("expire_after", problem)
+        return build(fields, permanent, written.end_ms)
+
+    still_temporary = temporary - named if mask.lifetime else temporary
+    if lasting := named - still_temporary:
+        kept = {} if permanent is None else permanent.fields
+        following = {number: data for number, data in kept.items() if number not in lasting}
+        following |= {number: data for number, data in new.items() if number in lasting | key}
+        permanent = Permanent(following, written.owner, written.reason) if following.keys() - key else None
+    return build(fields, permanent, held.end_ms if still_temporary else None)

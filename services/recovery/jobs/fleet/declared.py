@@ -12,7 +12,7 @@ from typing import Any
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.shared.registry.fleet_file import WeeklyTime, write_fleet_file
-from services.shared.registry.items import FLEET, Registry, Scope, expires
+from services.shared.registry.items import FLEET, Registry, Scope, permanent_of
 from services.shared.registry.labels import parse_labels
 from services.shared.registry.policy import values_of
 from services.shared.runtime.clock import to_wall
@@ -40,8 +40,14 @@ def values_in(item: Any) -> dict[str, Any]:
     return {}
 
 
-def _permanent_values(item: Any) -> dict[str, Any]:
-    return {} if expires(item) else values_in(item)
+def permanent_values(item: Any) -> dict[str, Any]:
+    return values_in(permanent_of(item))
+
+
+def temporary_values(item: Any) -> dict[str, Any]:
+    """Return the values of an item that end at its expiry; None for a permanent value that is cleared until then."""
+    present, permanent = values_in(item), permanent_values(item)
+    return {name: present.get(name) for name in present | permanent if present.get(name) != permanent.get(name)}
 
 
 def drill_of(record: ClusterRecord | None) -> WeeklyTime | None:
@@ -125,7 +131,7 @@ class DeclaredFleet:
         return write_fleet_file(
             {
                 "settings": {name: setting.value for name, setting in registry.settings.items()},
-                "policy": _permanent_values(registry.policies.get(FLEET)),
+                "policy": permanent_values(registry.policies.get(FLEET)),
                 "clusters": {key: self._cluster_table(cluster_id) for cluster_id, key in self.keys.items()},
                 "servers": {key: table for key, table in servers.items() if table},
             }
@@ -138,11 +144,11 @@ class DeclaredFleet:
             "labels": self.registry.labels_of(cluster_id),
             "drill": drill_of(self.records.get(cluster_id)),
             "standbys": self.standbys_of(cluster_id),
-            "policy": _permanent_values(self.registry.policies.get(Scope(cluster_id))),
+            "policy": permanent_values(self.registry.policies.get(Scope(cluster_id))),
         }
 
     def _server_table(self, key: InstanceKey) -> dict[str, Any]:
         registry = self.registry
         items = (registry.sites.get(key), registry.rules.get(key), registry.policies.get(Scope(instance=key)))
-        table = {name: value for item in items for name, value in _permanent_values(item).items()}
+        table = {name: value for item in items for name, value in permanent_values(item).items()}
         return table | {"force": True} if table and key not in self.snapshot.instances else table

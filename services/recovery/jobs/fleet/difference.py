@@ -17,7 +17,7 @@ from primacy.advice.v1.impact_pb2 import ValueChange
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1.state_pb2 import DeclaredItem, WriteDeclarationsResponse
 
-from services.recovery.jobs.fleet.declared import DeclaredFleet, digest, drill_of, values_in
+from services.recovery.jobs.fleet.declared import DeclaredFleet, digest, drill_of, permanent_values, temporary_values
 from services.recovery.jobs.fleet.overrides import list_overrides
 from services.shared.registry.fleet_file import ClusterTable, FleetFile, KeyPath, ServerTable, file_value, path_text
 from services.shared.registry.items import FLEET, Scope, expires, why_site_is_misspelt
@@ -97,30 +97,35 @@ class Difference:
         seeds = sorted((_composed(key), sorted(set(table.seeds))) for key, table in self._file.clusters.items())
         return f"{self.fleet.etag}-{digest((sorted(self.listed), seeds, list(self.overrides)))}"
 
-    def _compare(self, path: KeyPath, before: Values, declared: Values, *, is_temporary: bool = False) -> Values | None:
-        """Note the changes in the table at `path`, and return its resulting values; None = it stays as it is."""
-        undeclared = before.keys() - declared.keys()
-        if is_temporary and not declared:
-            return None
-        if is_temporary and undeclared and not self._prune:
-            names = ", ".join(sorted(undeclared))
-            self.mistakes.append((path, f"would replace a temporary policy that also sets {names}; --prune does that"))
-        self.kept += 0 if self._prune else len(undeclared)
+    def _compare(
+        self, path: KeyPath, before: Values, declared: Values, temporary: Values = frozendict()
+    ) -> Values | None:
+        """Note the changes in the table at `path`, and return its resulting values; None = it stays as it is.
+
+        `before` has the permanent values. A change of them also ends the `temporary` ones.
+        """
+        self.kept += 0 if self._prune else len(before.keys() - declared.keys())
         merged = declared if self._prune else {**before, **declared}
         after = {name: value for name, value in merged.items() if value not in (None, (), "")}
-        changed = [name for name in sorted({*before, *after}) if is_temporary or before.get(name) != after.get(name)]
-        for name in changed:
-            former = _text(name, before.get(name)) + (" (temporary)" if is_temporary and name in before else "")
+        changed = {name for name in (*before, *after) if before.get(name) != after.get(name)}
+        if not changed:
+            return None
+        if not self._prune and (names := ", ".join(sorted(temporary.keys() - declared.keys()))):
+            self.mistakes.append((path, f"would replace a temporary policy that also sets {names}; --prune does that"))
+        for name in sorted({*changed, *temporary}):
+            former = (
+                f"{_text(name, temporary[name])} (temporary)" if name in temporary else _text(name, before.get(name))
+            )
             change = ValueChange(scope=path_text(path), name=name, before=former, after=_text(name, after.get(name)))
             self.changes.append(change)
-        return after if changed else None
+        return after
 
     def _compare_item(
         self, path: KeyPath, stored: Any, declared: Values, build: Callable[[Values], pb.RegistryItem]
     ) -> Values | None:
         """Note the write of one item, which `build` makes from its values, or its deletion."""
-        before = values_in(stored)
-        after = self._compare(path, before, declared, is_temporary=expires(stored))
+        before = permanent_values(stored)
+        after = self._compare(path, before, declared, temporary_values(stored) if expires(stored) else {})
         if after is not None:
             self.items.append((DeclaredItem(item=build(after or before), remove=not after), path))
         return after

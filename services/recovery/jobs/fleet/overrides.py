@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator
 from datetime import UTC, datetime
 
-from services.recovery.jobs.fleet.declared import DeclaredFleet, values_in
+from services.recovery.jobs.fleet.declared import DeclaredFleet, temporary_values
 from services.shared.registry.items import Scope, author, end_of, expires, holds_at, moment
 from services.shared.registry.policy import field_text
 
@@ -16,8 +16,8 @@ def list_overrides(fleet: DeclaredFleet, replaced: Collection[Scope], now: datet
     """
     for scope, policy in fleet.registry.policies.items():
         is_monitored = not scope.cluster_id or scope.cluster_id in fleet.keys
-        if expires(policy) and scope not in replaced and is_monitored:
-            values = ", ".join(f"{name} = {field_text(name, value)}" for name, value in values_in(policy).items())
+        if expires(policy) and scope not in replaced and is_monitored and (temporary := temporary_values(policy)):
+            values = ", ".join(f"{name} = {field_text(name, value)}" for name, value in temporary.items())
             order = f"{fleet.keys.get(scope.cluster_id, scope)} has the temporary policy {values}"
             yield order, f"{order} until {moment(policy.expire_time.ToDatetime(UTC))}, set by {author(policy.written)}"
     for cluster_id, key in fleet.keys.items():

@@ -14,9 +14,10 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from services.consensus.api.registry_requests import KINDS, put_from_request
 from services.consensus.api.registry_server import ITEM_METHODS
 from services.consensus.core.errors import Contradiction, ItemChanged, ItemUnknown
-from services.consensus.core.state.commands import PutItem, decode_command, encode_command
+from services.consensus.core.state.commands import EndDue, PutItem, RaiseGroupVersion, decode_command, encode_command
 from services.consensus.core.state.encoded_fields import fields_by_number
 from services.consensus.core.state.registry import Item
+from services.shared.group_version import GroupVersion
 from services.shared.runtime.errors import InvalidField
 from tests.support.machine_script import Script, origin
 
@@ -194,3 +195,108 @@ def test_every_write_can_be_validated_and_every_update_has_a_mask_and_an_etag() 
             assert name in KEYS
             assert "update_mask" in fields, name
             assert "etag" in (fields["policy"].message_type.fields_by_name if "policy" in fields else fields), name
+
+
+# A lifetime applies to the values that are written with it: afterwards, the earlier values are in force again.
+
+HOUR_MS = 3_600_000
+FENCE, NO_FENCE = {"fence_required": True}, {"fence_required": False}
+LOSSLESS, AVAILABLE = {"loss_rule": "LOSS_RULE_LOSSLESS"}, {"loss_rule": "LOSS_RULE_AVAILABILITY_FIRST"}
+
+
+def for_good(fields: Fields) -> Fields:
+    """Return a write as the command line makes it without --for."""
+    return fields | {"mask": " ".join((*fields, "expire_after"))}
+
+
+def written(method: str, *writes: Fields, version: int = GroupVersion.V0_5) -> Script:
+    script = Script()
+    script.apply(RaiseGroupVersion(group_version=int(version)))
+    for write in writes:
+        assert isinstance(script.apply(command(method, write)), Item)
+    return script
+
+
+def in_force(script: Script, method: str) -> Fields | None:
+    items = script.machine.registry.items().values()
+    for item in items:
+        return {
+            name: value
+            for name, value in values_in(item).items()
+            if name not in (*KEYS[method], "permanent", "expire_time")
+        }
+    return None
+
+
+@pytest.mark.parametrize(
+    ("writes", "meanwhile", "afterwards"),
+    [
+        pytest.param([FENCE | LOSSLESS, BOUNDED | FOR_AN_HOUR], FENCE | BOUNDED, FENCE | LOSSLESS, id="one of two"),
+        pytest.param([BOUNDED, AVAILABLE | FOR_AN_HOUR], AVAILABLE, BOUNDED, id="the limit returns with its rule"),
+        pytest.param([FENCE, AVAILABLE | FOR_AN_HOUR | {"mask": "*"}], AVAILABLE, FENCE, id="replaced for a while"),
+        pytest.param([FENCE | ACT, FOR_AN_HOUR | {"mask": "mode"}], FENCE, FENCE | ACT, id="cleared for a while"),
+        pytest.param([ACT, OBSERVE | FOR_AN_HOUR, OBSERVE | FOR_AN_HOUR], OBSERVE, ACT, id="renewed"),
+        pytest.param([ACT, OBSERVE | FOR_AN_HOUR, FOR_AN_HOUR], OBSERVE, ACT, id="only the lifetime renewed"),
+        pytest.param([OBSERVE | FOR_AN_HOUR], OBSERVE, None, id="nothing before"),
+        pytest.param([OBSERVE | FOR_AN_HOUR, for_good(FENCE)], OBSERVE | FENCE, FENCE, id="permanent meanwhile"),
+        pytest.param([ACT, OBSERVE | FOR_AN_HOUR, FENCE], OBSERVE | FENCE, ACT | FENCE, id="also without a mask"),
+        pytest.param([FENCE, OBSERVE | FOR_AN_HOUR, for_good(ACT)], ACT | FENCE, ACT | FENCE, id="ended early"),
+        pytest.param([FENCE, OBSERVE | FOR_AN_HOUR, STRICT | {"mask": "*"}], STRICT, STRICT, id="replaced for good"),
+        pytest.param([FENCE, OBSERVE | FOR_AN_HOUR, {"mask": "fence_required"}], OBSERVE, None, id="cleared for good"),
+    ],
+)
+def test_permanent_policy_returns(writes: list[Fields], meanwhile: Fields, afterwards: Fields | None) -> None:
+    script = written("SetPolicy", *writes).restarted()
+    assert in_force(script, "SetPolicy") == meanwhile
+
+    script.apply(EndDue(), stamp_ms=HOUR_MS)
+
+    assert in_force(script, "SetPolicy") == in_force(script.restarted(), "SetPolicy") == afterwards
+    assert script.machine.registry.due_ms is None
+
+
+@pytest.mark.parametrize(
+    ("method", "permanent", "temporary"),
+    [
+        ("SetPromotionRule", MUST_NOT, PREFER),
+        ("SetPool", {"instances": ["a:1"]}, {"instances": ["b:1"]}),
+        ("SetPolicy", {"promotion_ignore_hosts": [letter * 99 for letter in "abc"]}, {"promotion_ignore_hosts": ["d"]}),
+    ],
+)
+def test_item_returns_with_its_author_as_a_new_change(method: str, permanent: Fields, temporary: Fields) -> None:
+    script = written(method, permanent, temporary | FOR_AN_HOUR)
+    registry = script.machine.registry
+    revision = registry.revision
+    assert in_force(script, method) == temporary
+
+    script.apply(EndDue(), stamp_ms=HOUR_MS)
+
+    [item] = registry.items().values()
+    assert in_force(script, method) == permanent
+    assert (item.owner, item.reason, item.log_index) == ("ada", "why", script.index)
+    assert registry.changed_since(revision) == [(item.kind, item.key)]
+
+
+@pytest.mark.parametrize(
+    ("writes", "refused", "field"),
+    [
+        pytest.param([OBSERVE | FOR_AN_HOUR], AVAILABLE | {"expire_after": "60s"}, "expire_after", id="two ends"),
+        pytest.param([LOSSLESS, AVAILABLE | FOR_AN_HOUR], for_good(NO_FENCE), "fence_required", id="after the end"),
+    ],
+)
+def test_write_beside_temporary_values_is_refused(writes: list[Fields], refused: Fields, field: str) -> None:
+    refusal = written("SetPolicy", *writes).apply(command("SetPolicy", refused))
+    assert isinstance(refusal, Contradiction)
+    assert refusal.field == field
+
+
+def test_dry_run_after_the_end_sees_the_permanent_values() -> None:
+    script = written("SetPolicy", ACT, OBSERVE | FOR_AN_HOUR)
+    planned = script.machine.registry.validate(HOUR_MS, command("SetPolicy", STRICT))
+    assert values_in(planned) == KEYS["SetPolicy"] | ACT | STRICT
+
+
+def test_entries_of_an_older_group_version_keep_their_outcome() -> None:
+    script = written("SetPolicy", ACT, OBSERVE | FOR_AN_HOUR, version=GroupVersion.V0_4)
+    script.apply(EndDue(), stamp_ms=HOUR_MS)
+    assert in_force(script, "SetPolicy") is None
