@@ -246,16 +246,31 @@ class FleetFile(_Table):
 
 def parse_fleet_file(document: str) -> FleetFile:
     """Return the content of a document, or raise `InvalidField` with the line of each mistake."""
+    file = validate_tables(read_tables(document))
+    if isinstance(file, list):
+        raise locate_mistakes(document, file)
+    return file
+
+
+def read_tables(document: str) -> dict[str, Any]:
+    """Return the TOML tables of a document, or raise `InvalidField`."""
     if len(document.encode()) > MAX_FLEET_FILE:
         raise InvalidField("document", f"is larger than {exact_size_text(MAX_FLEET_FILE)}, the limit of a fleet file")
     try:
-        return FleetFile.model_validate(tomllib.loads(document))
+        return tomllib.loads(document)
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         problem, _, place = str(error).removesuffix(")").partition(" (at ")
         raise InvalidField(place or "document", f"is not valid TOML: {problem}") from None
+
+
+def validate_tables(tables: Mapping[str, Any]) -> FleetFile | list[tuple[KeyPath, str]]:
+    """Return the content of the tables, or the mistakes in their form."""
+    try:
+        return FleetFile.model_validate(tables)
+    except RecursionError:
+        return [(("document",), "has tables that are nested too deeply")]
     except ValidationError as error:
-        mistakes = [(tuple(map(str, detail["loc"])), _problem_of(detail)) for detail in error.errors()[:_MAX_EXPLAINED]]
-        raise locate_mistakes(document, mistakes) from None
+        return [(tuple(map(str, detail["loc"])), _problem_of(detail)) for detail in error.errors()[:_MAX_EXPLAINED]]
 
 
 def _problem_of(detail: Mapping[str, Any]) -> str:

@@ -1,6 +1,7 @@
 """The home of a primary, and the window in which its role may return there. Pure."""
 
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -53,10 +54,14 @@ class Window:
 
 def list_servers_at_home(home: str, cluster_id: str, snapshot: TopologySnapshot) -> list[InstanceKey]:
     """Return the servers of a cluster that are in the site `home`, or else the one that it names."""
-    members = snapshot.members(cluster_id)
-    if in_site := [server.key for server in members if server.data_center.casefold() == home.casefold()]:
+    return select_at_home(home, {server.key: server.data_center for server in snapshot.members(cluster_id)}, snapshot)
+
+
+def select_at_home(home: str, sites: Mapping[InstanceKey, str], snapshot: TopologySnapshot) -> list[InstanceKey]:
+    """Return the servers at a home, given the site of each server of a cluster."""
+    if in_site := [server for server, site in sites.items() if site.casefold() == home.casefold()]:
         return in_site
     with suppress(ValueError):  # It is a site without servers.
         named = snapshot.known_as(InstanceKey.parse(home))
-        return [server.key for server in members if server.key == named]
+        return [server for server in sites if server == named]
     return []

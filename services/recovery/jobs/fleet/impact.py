@@ -14,11 +14,13 @@ from services.recovery.jobs.fleet.overrides import describe_server_orders
 from services.shared.narration.impact import PROTECTION, give_up
 from services.shared.narration.policies import describe_policy_change
 from services.shared.registry.fleet_file import path_text
-from services.shared.registry.home import list_servers_at_home
+from services.shared.registry.home import list_servers_at_home, select_at_home
 from services.shared.registry.items import FLEET, RECOVERIES, Registry, Scope
 from services.shared.registry.policy import Policy, effective_policy
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.config.patterns import matches_host
+from services.shared.topology.convert import key_from_proto, rule_from_proto
+from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
 
 
@@ -45,6 +47,7 @@ def describe_difference(difference: Difference, undiscovered: Mapping[str, Seque
         impact.warnings.extend(warning for warning in of_policy.warnings if warning not in impact.warnings)
     impact.warnings.extend(_list_excluded_servers(difference, after, scopes))
     impact.warnings.extend(_list_distant_homes(difference, after))
+    impact.warnings.extend(_list_impossible_promotions(difference, after))
     impact.warnings.extend(describe_server_orders(difference.fleet, utc_now()))
     if any(change.name == RECOVERIES and change.after == "off" for change in difference.changes):
         give_up(impact, PROTECTION, RECOVERIES, "No cluster is recovered automatically any more")
@@ -87,6 +90,41 @@ def _list_distant_homes(difference: Difference, after: Registry) -> Iterator[str
             yield f"The home {home} has no effect on {key}: it is neither one of its servers nor the site of one"
         elif fleet.snapshot.known_as(record.endpoint) not in at_home:
             yield f"The primary of {key} is not at its home {home}; it returns by itself only after a failover"
+
+
+def _list_impossible_promotions(difference: Difference, after: Registry) -> Iterator[str]:
+    """Yield a warning for each cluster in which no replica, or no server at its home, may be promoted."""
+    if {change.name for change in difference.changes}.isdisjoint(("promotion_ignore_hosts", "home", "rule", "site")):
+        return
+    fleet = difference.fleet
+    sites = {key: server.data_center for key, server in fleet.snapshot.instances.items()}
+    rules = {key: server.promotion_rule for key, server in fleet.snapshot.instances.items()}
+    sites |= {key: item.site for key, item in fleet.registry.sites.items()}
+    rules |= {key: rule_from_proto(item.rule) for key, item in fleet.registry.rules.items()}
+    for write, _ in difference.items:
+        site, rule = write.item.instance_site, write.item.promotion_rule
+        if site.instance:
+            sites[key_from_proto(site.instance)] = "" if write.remove else site.site
+        elif rule.instance:
+            rules[key_from_proto(rule.instance)] = PromotionRule.NEUTRAL if write.remove else rule_from_proto(rule.rule)
+
+    for cluster_id, key in (fleet.keys | difference.cluster_keys).items():
+        policy = effective_policy(after, cluster_id)
+        servers = difference.undiscovered.get(key) or fleet.servers_of(cluster_id)
+        excluded = {server for server in servers if rules.get(server) is PromotionRule.MUST_NOT}
+        for pattern in policy.promotion_ignore_hosts:
+            excluded.update(server for server in servers if matches_host(pattern, server))
+        if not excluded:
+            continue
+        record = fleet.records.get(cluster_id)
+        primary = None if record is None else fleet.snapshot.known_as(record.endpoint)
+        if len(servers) > 1 and excluded | {primary} >= set(servers):
+            yield f"{key} cannot fail over: each of its replicas is excluded from promotion"
+        own_sites = {server: sites.get(server, "") for server in servers}
+        at_home = select_at_home(policy.home, own_sites, fleet.snapshot) if policy.home else []
+        if at_home and excluded.issuperset(at_home):
+            names = ", ".join(map(str, at_home))
+            yield f"The primary of {key} cannot return to its home {policy.home}: {names} may not be promoted"
 
 
 def list_new_durabilities(difference: Difference) -> list[tuple[str, Policy]]:

@@ -1,9 +1,11 @@
 """`primacy apply --check`, which has no node."""
 
 import json
+import re
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 import pytest
 
@@ -79,6 +81,37 @@ def test_mistake_is_found_with_its_line(check, added, problem):
     code, output = check(VALID + added)
     assert (code, problem in " ".join(output.split())) == (2, True), output
     assert any(f"line {NEXT_LINE + offset}: " in output for offset in range(3)) or "standby" in problem
+
+
+def test_all_mistakes_are_listed_at_once_and_cause_no_others(check):
+    lines = [
+        "[settings]",
+        "brake.period = 'soon'  # wrong",
+        "[policy]",
+        "moed = 'act'  # wrong",
+        "failure_timeout = '1ms'  # wrong",
+        "loss_rule = 'bounde'  # wrong",
+        "max_lost_transactions = 5",
+        "[clusters.shop.policy]",
+        "durability = 'async'",
+        "degrade_after = '5s'  # wrong",
+        "loss_rule = 'lossless'",
+        "fence_required = false  # wrong",
+        "[servers]",
+        "db1.rule = 'never'  # wrong",
+        "'db2:x'.site = 'east'  # wrong",
+    ]
+    code, output = check("\n".join(lines), "--prune")
+    wrong = [number for number, line in enumerate(lines, 1) if line.endswith("wrong")]
+    assert (code, [int(number) for number in re.findall(r"line\s+(\d+):", output)]) == (2, wrong), output
+
+
+def test_examples_of_the_manual_combine(check):
+    page = (Path(__file__).parents[4] / "docs/how-to/policies.md").read_text()
+    examples = [block for block in re.findall(r"```toml\n(.*?)```", page, re.DOTALL) if "[clusters." in block]
+    assert len(examples) > 1
+    code, output = check("".join(examples))
+    assert code == 0, output
 
 
 def test_empty_file_is_a_mistake_only_if_it_would_remove_everything(check):

@@ -253,3 +253,39 @@ def test_temporary_policy_overrides_a_file_that_does_not_replace_it() -> None:
 def test_plan_shows_which_servers_a_pattern_or_a_home_means(policy, warning) -> None:
     difference = compare(new_fleet(), f'[clusters."p:3306".policy]\n{policy}')
     assert warning in " ".join(describe_difference(difference, {}).warnings)
+
+
+@pytest.mark.parametrize(
+    ("policy", "servers", "expected"),
+    [
+        ('home = "a"', '"a:3306".rule = "must-not"', ["cannot return to its home a: a:3306 may not"]),
+        ('home = "north"', '"a:3306" = { site = "North", rule = "must-not" }', ["cannot return to its home north"]),
+        ('home = "north"', '"a:3306" = { site = "north", rule = "must-not" }\n"x:3306".site = "north"', []),
+        ('home = "a"\npromotion_ignore_hosts = "^a"', "", ["cannot return"]),
+        ('promotion_ignore_hosts = "."', "", ["p:3306 cannot fail over"]),
+        ('promotion_ignore_hosts = "^[xy]"', '"a:3306".rule = "must-not"', ["p:3306 cannot fail over"]),
+        ('promotion_ignore_hosts = "^[pxy]"', "", []),
+    ],
+)
+def test_plan_warns_if_no_server_may_be_promoted(policy, servers, expected) -> None:
+    difference = compare(new_fleet(), f'[clusters."p:3306".policy]\n{policy}\n[servers]\n{servers}')
+    warnings = [warning for warning in describe_difference(difference, {}).warnings if "cannot" in warning]
+    assert len(warnings) == len(expected)
+    assert all(part in warning for part, warning in zip(expected, warnings, strict=True))
+
+
+def test_values_beneath_a_temporary_policy_are_those_of_the_file() -> None:
+    permanent = pb.Policy(fleet=True, mode="MODE_ACT", fence_required=True)
+    policy = pb.Policy(fleet=True, mode="MODE_OBSERVE", fence_required=True, permanent=permanent)
+    policy.expire_time.seconds = 2**32
+    fleet = new_fleet(pb.RegistryItem(policy=policy))
+    assert tomllib.loads(fleet.export())["policy"] == {"mode": "act", "fence_required": True}
+
+    unchanged = compare(fleet, fleet.export(), prune=True)
+    assert (changes(unchanged), list(unchanged.overrides)) == (
+        [],
+        ["the fleet has the temporary policy mode = observe"],
+    )
+    assert "also sets mode" in compare(fleet, "[policy]\nfence_required = false").mistakes[0][1]
+    replaced = applied(fleet, '[policy]\nmode = "advise"')
+    assert tomllib.loads(replaced.export())["policy"] == {"mode": "advise", "fence_required": True}
