@@ -117,7 +117,7 @@ lint: setup breaking ## ruff, mypy --strict, import-linter, raw readings, import
 	@echo "==> mdformat"; $(BIN)/mdformat --check $(WRITTEN_PAGES) || { echo "run: make docs" >&2; exit 1; }
 
 API_LINTER := .cache/api-linter-$(API_LINTER_VERSION)/api-linter
-INTERNAL_PROTOS := %/raft.proto %/lease.proto %/journal.proto %/state.proto %/verdict.proto %/node_report.proto %/agent.proto
+INTERNAL_PROTOS := %/raft.proto %/lease.proto %/journal.proto %/state.proto %/verdict.proto %/node_report.proto %/agent.proto %/process.proto
 
 lint-api: $(API_LINTER) ## Check the public API with Google's api-linter; needs Go
 	@cd protos && ../$(API_LINTER) --config api-linter.yaml --output-format github --set-exit-status \

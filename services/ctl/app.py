@@ -93,6 +93,7 @@ _NODE: Final = _Noun(
         "promote-learner": "consensus:promote_learner",
         "raise-version": "consensus:raise_version",
         "backup": "backup:backup",
+        "support-bundle": "support:support_bundle",
         "restore-keys": "certs:restore_keys",
         "inspect": "store:inspect",
         "force-new-group": "store:force_new_group",

@@ -19,7 +19,7 @@ from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.core.model.hooks import RunProgram
 from services.recovery.settings import RecoverySettings
-from services.shared.runtime.config.configuration import ModelSources, read_settings, service_of, setting_keys
+from services.shared.runtime.config.configuration import HIDDEN, ModelSources, read_settings, service_of, setting_keys
 from services.shared.runtime.config.nodes import NodeAddress
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.config.sources import ConfigError, Given, InvalidSettings, find_misnamed_drop_ins
@@ -38,7 +38,6 @@ SETTINGS: Final[Mapping[str, FieldInfo]] = {
     key: kind.model_fields[name] for kind in KINDS for name, key in setting_keys(kind).items()
 }
 """All settings, by key."""
-HIDDEN: Final = "(hidden)"
 _WRITTEN_FILES: Final = ("acknowledged_file",)
 
 

@@ -13,10 +13,12 @@ from functools import partial
 from pathlib import Path
 
 from primacy.recovery.v1 import (
+    diagnostics_pb2_grpc,
     export_pb2_grpc,
     node_report_pb2_grpc,
 )
 
+from services.recovery.api.diagnostics_server import DIAGNOSTICS_SERVICE_NAME, DiagnosticsServicer
 from services.recovery.api.export_server import EXPORT_SERVICE_NAME, ExportServicer
 from services.recovery.assemble import RecoveryPorts, assemble
 from services.recovery.clients.gateway import GatewayClient
@@ -216,21 +218,22 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
     async with assemble(settings, ports) as recovery:
         api, node_state = recovery.api, recovery.app.node.state
         ADDRESSES.known_server = lambda key: node_state.snapshot.instances.get(key)
+        neighbours = {
+            "discovery": settings.discovery_endpoint,
+            "analysis": settings.analysis_endpoint,
+            "consensus": settings.consensus_endpoint,
+        }
         server: GrpcServer = GrpcServer(
             settings,
             api.domain,
             api.errors,
-            [*api.services, EXPORT_SERVICE_NAME],
+            [*api.services, EXPORT_SERVICE_NAME, DIAGNOSTICS_SERVICE_NAME],
             interceptors=[*telemetry.interceptors, *api.interceptors],
             trust=trust,
             audit=to_consensus(settings.consensus_endpoint, settings),
             discovery_endpoint=settings.discovery_endpoint,
             admits_tokens=True,
-            relay_to={
-                "discovery": settings.discovery_endpoint,
-                "analysis": settings.analysis_endpoint,
-                "consensus": settings.consensus_endpoint,
-            },
+            relay_to=neighbours,
         )
         api.add_servicers(server.grpc)
         connection = reach(node_state, recovery.keys).connection
@@ -239,6 +242,8 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
         )
         export_pb2_grpc.add_ExportServiceServicer_to_server(exports, server.grpc)
         node_report_pb2_grpc.add_ExportCopyServiceServicer_to_server(exports, server.grpc)
+        diagnostics = DiagnosticsServicer(settings, neighbours, ports.open_channel)
+        diagnostics_pb2_grpc.add_DiagnosticsServiceServicer_to_server(diagnostics, server.grpc)
         port = server.listen_or_fail(settings.listen)
         await telemetry.listen()
         checks = LeaseChecks(recovery.holder, lambda: open_blocking_channel(settings.consensus_endpoint, settings))

@@ -11,6 +11,7 @@ import json
 import logging
 import signal
 import sys
+from collections import deque
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
@@ -97,11 +98,38 @@ class SecretFreeHandler(logging.StreamHandler[TextIO]):
         return without_url_secrets(super().format(record))
 
 
+class RecentLines(logging.Handler):
+    """Keeps the last lines in memory, for a support bundle: no process can read back its standard error."""
+
+    def __init__(self, max_size: int = 2_000_000) -> None:
+        super().__init__()
+        self.lines: deque[str] = deque()
+        self._free_size = max_size
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            self.lines.append(without_url_secrets(self.format(record)))
+        except Exception:  # noqa: BLE001  As in every handler, a bad record must not fail its caller.
+            self.handleError(record)
+            return
+        self._free_size -= len(self.lines[-1])
+        while self._free_size < 0:
+            self._free_size += len(self.lines.popleft())
+
+
+_recent: Final = RecentLines()
+
+
+def list_recent_lines() -> list[str]:
+    return list(_recent.lines)
+
+
 def start_logging(service: str, node: str, level: str, stream: TextIO | None = None) -> None:
     """Send all logs of this process to a stream, by default standard error; `service` is empty if it runs several."""
     handler = SecretFreeHandler(stream or sys.stderr)
     handler.setFormatter(TextFormatter() if handler.stream.isatty() else JsonFormatter(service, node))
-    logging.basicConfig(level=level, handlers=[handler], force=True)
+    _recent.setFormatter(JsonFormatter(service, node))
+    logging.basicConfig(level=level, handlers=[handler, _recent], force=True)
     configured = logging.getLogger().level
 
     def switch(_number: int, _frame: object) -> None:

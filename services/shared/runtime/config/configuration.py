@@ -23,6 +23,9 @@ Internal = Annotated[T, _INTERNAL]
 """Marks a field that is not a setting: neither the file nor a variable can set it. It is derived from settings, or a
 constant for which tests pass another value."""
 
+HIDDEN: Final = "(hidden)"
+"""Shown in place of a setting that may be secret."""
+
 
 def service_of(kind: type[BaseSettings]) -> str:
     """Return the name of the service that has these settings, which is also the name of its table."""

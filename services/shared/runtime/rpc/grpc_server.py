@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 import grpc
 from grpc_health.v1 import health_pb2_grpc
 from grpc_status import rpc_status
+from primacy.recovery.v1 import process_pb2_grpc
 
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.config.values import EXIT_CONFIG, is_loopback
@@ -30,6 +31,7 @@ from services.shared.runtime.rpc.call_limits import MAX_FLEET_REQUEST, Arrivals,
 from services.shared.runtime.rpc.contract import public_method_descriptors
 from services.shared.runtime.rpc.grpc_client import SERVER_PINGS, read_tls_files
 from services.shared.runtime.rpc.interceptors import HandlerInterceptor, behaviour_name
+from services.shared.runtime.rpc.process_server import ProcessServicer
 from services.shared.runtime.rpc.reflection import add_reflection
 from services.shared.runtime.rpc.relay import Relay, WrongPort
 from services.shared.runtime.rpc.status import ErrorRule, ErrorTable, to_status
@@ -269,6 +271,7 @@ class GrpcServer:
         self.grpc.add_registered_method_handlers = _registering_for_nodes(self.grpc)  # type: ignore[method-assign]
         self._health = health_server.HealthServicer()
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self.grpc)
+        process_pb2_grpc.add_ProcessServiceServicer_to_server(ProcessServicer(settings), self.grpc)
         add_reflection(self.grpc, (*self._services, *self._relay.services, health_server.SERVICE_NAME))
 
     def listen(self, host_port: str) -> int:

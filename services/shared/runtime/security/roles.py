@@ -86,6 +86,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _A: "PreviewProxysql",
     },
     "primacy.recovery.v1.EventService": {_V: "WatchEvents"},
+    "primacy.recovery.v1.DiagnosticsService": {_A: "ExportDiagnostics"},
     "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
     "primacy.recovery.v1.ReportService": {_V: "GetReport"},
     "primacy.recovery.v1.IncidentService": {_V: "GetIncident ListIncidents"},
@@ -121,6 +122,7 @@ _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.recovery.v1.ExportCopyService": {_N: "KeepExport"},
     "primacy.recovery.v1.ObservationService": {_N: "GetObservations"},
     "primacy.recovery.v1.NodeReportService": {_V: "GetNodeReport", _N: "CheckRouters DropRouter"},
+    "primacy.recovery.v1.ProcessService": {_N: "DescribeProcess"},
     "primacy.recovery.v1.AgentService": {Role.AGENT: "Connect HandOver Rewind"},
     "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
     "primacy.consensus.v1.StateService": {
