@@ -26,10 +26,15 @@ def may_acknowledge(replica: Instance) -> bool:
     return bool(replica.semi_sync.replica_enabled or replica.semi_sync.replica_status)
 
 
+def is_endless(timeout: timedelta | None) -> bool:
+    """Return whether a semi-sync timeout is known, and so long that the primary must never fall back."""
+    return timeout is not None and timeout >= NO_FALLBACK
+
+
 def never_falls_back(state: SemiSync) -> bool:
     """Return whether the commits of a primary wait for replicas without end."""
     waits = state.source_enabled and state.source_status and state.waits_without_replicas is not False
-    return bool(waits) and (state.timeout or timedelta()) >= NO_FALLBACK
+    return bool(waits) and is_endless(state.timeout)
 
 
 def are_commits_waiting(primary: Instance) -> bool:
@@ -72,7 +77,7 @@ def why_not_in_force(durability: Durability, primary: Instance, members: Collect
         return "it has fallen back to asynchronous replication"
     if state.lacks_replicas:
         return "too few acknowledging replicas are connected"
-    if durability.is_strict != ((state.timeout or timedelta()) >= NO_FALLBACK):
+    if durability.is_strict != is_endless(state.timeout):
         return f"its semi-sync timeout is {value_text(state.timeout)}"
     if durability.is_strict and not state.waits_without_replicas:
         return "it does not wait while no replica is connected"

@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 import uuid
 from collections.abc import Callable
+from concurrent.futures import Executor
 from contextvars import ContextVar, copy_context
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -130,3 +131,8 @@ def new_uuid() -> uuid.UUID:
 def in_thread[T](call: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
     """Start a blocking call outside the event loop, and return its future result; cancelling does not stop the call."""
     return SYSTEM.get().in_thread(partial(call, *arguments))
+
+
+def in_pool[T](pool: Executor, call: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+    """Like `in_thread`, for calls that may hang and so must not take the threads of others. It is not simulated."""
+    return asyncio.wrap_future(pool.submit(call, *arguments))

@@ -78,7 +78,7 @@ class Finding:
 
         A read-only primary that analysis reports has no `procedure`: a person has made it read-only.
         """
-        return self.procedure in (RecoveryKind.DEGRADE, RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.READ_ONLY_PRIMARY)
+        return self.procedure is not None and self.procedure.keeps_primary_writable
 
 
 class BlockerKind(enum.Enum):

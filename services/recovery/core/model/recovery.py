@@ -241,7 +241,7 @@ class Recovery:
             return False
         if self.kind is RecoveryKind.READ_ONLY_PRIMARY:
             return bool(self.orchestrator_code)
-        return self.kind not in (RecoveryKind.DEGRADE, RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.RECONCILE)
+        return not (self.kind.keeps_primary_writable or self.kind is RecoveryKind.RECONCILE)
 
     @property
     def promotion_time(self) -> datetime | None:

@@ -208,6 +208,11 @@ class RecoveryKind(enum.Enum):
         return self in (RecoveryKind.DEAD_PRIMARY, RecoveryKind.DEAD_CO_PRIMARY)
 
     @property
+    def keeps_primary_writable(self) -> bool:
+        """Whether this kind ends a wait for replicas, or makes the recorded primary writable again."""
+        return self in (RecoveryKind.DEGRADE, RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.READ_ONLY_PRIMARY)
+
+    @property
     def attaches(self) -> bool:
         """Whether this kind makes one server a replica of the current primary."""
         return self in (RecoveryKind.REJOIN, RecoveryKind.REBUILD)

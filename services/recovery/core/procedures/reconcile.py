@@ -74,7 +74,7 @@ from services.recovery.core.procedures.safety.startup_options import (
 )
 from services.recovery.core.procedures.safety.variables import find_missing_values
 from services.shared.mysql.option_file import option_lines
-from services.shared.registry.durability import NO_FALLBACK, are_commits_waiting, may_acknowledge, why_not_in_force
+from services.shared.registry.durability import are_commits_waiting, is_endless, may_acknowledge, why_not_in_force
 from services.shared.registry.policy import MIN_LENIENT_TIMEOUT, Durability, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -294,7 +294,8 @@ def _restore_replica_step(cluster: Cluster, replica: Instance) -> Step:
         return _configure_step(replica, purpose)
     step = _replica_semi_sync_step(replica, SetSemiSync(replica=earlier.semi_sync.replica_enabled))
     if earlier.semi_sync.source_enabled and replica.semi_sync.source_enabled is False:
-        is_harmless = (earlier.semi_sync.timeout or NO_FALLBACK) < NO_FALLBACK  # Its applier waits that long, once.
+        timeout = earlier.semi_sync.timeout
+        is_harmless = bool(timeout) and not is_endless(timeout)  # Its applier waits that long, once.
         operations = (*step.operations, *([SetSemiSync(source=True)] if is_harmless else []))
         return _configure_step(replica, purpose, *operations, undo=step.undo)
     return replace(step, purpose=purpose)
@@ -308,12 +309,7 @@ def _primary_wait_step(primary: Instance, goal: SetSemiSync) -> Step:
     semi_sync, operations = primary.semi_sync, []
     if goal.apply(primary) != primary or (goal.waits_without_replicas and semi_sync.source_status is False):
         operations = [goal]
-    if (
-        semi_sync.source_enabled
-        and goal.timeout
-        and semi_sync.timeout
-        and goal.timeout < NO_FALLBACK <= semi_sync.timeout
-    ):
+    if semi_sync.source_enabled and is_endless(semi_sync.timeout) and goal.timeout and not is_endless(goal.timeout):
         operations.insert(0, SetSemiSync(source=False))  # Commits that already wait would keep the old timeout.
     return _configure_step(
         primary, "wait for acknowledgements" if goal.source else "do not wait for replicas", *operations

@@ -30,7 +30,7 @@ from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.rules.dispatch import find_refusal
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare
-from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
+from services.shared.registry.durability import is_endless, may_acknowledge, never_falls_back
 from services.shared.registry.policy import Mode
 from services.shared.replication.readiness import applier_failure
 from services.shared.topology.drift import handling_of
@@ -660,7 +660,7 @@ def has_lost_semi_sync(primary: Member, inputs: DecisionInput) -> bool:
     if not primary.has_restarted or is_only_watched(primary, inputs):
         return False
     semi_sync = primary.reading.semi_sync
-    is_lost = semi_sync.source_enabled is False or (semi_sync.timeout is not None and semi_sync.timeout < NO_FALLBACK)
+    is_lost = semi_sync.source_enabled is False or (semi_sync.timeout is not None and not is_endless(semi_sync.timeout))
     may_reopen = inputs.cluster.policy_of(primary.key).reopen_restarted_primary
     operations = (
         plan_semi_sync_before_writes(inputs.situation(primary.key), primary.reading) if is_lost and may_reopen else ()

@@ -37,6 +37,7 @@ from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now
 from services.shared.runtime.logs import TaskThreads
 from services.shared.runtime.own_address import addresses_of
+from services.shared.runtime.system import in_pool
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -120,7 +121,7 @@ class HostAdmission:
         await self._adjust(cluster_id, members | await self._resolve(server.host, f"{_SERVER}{server}"), drops=False)
 
     async def _resolve(self, name: str, host: str) -> frozenset[_Address]:
-        addresses = await asyncio.wrap_future(self._threads.submit(addresses_of, [name]))
+        addresses = await in_pool(self._threads, addresses_of, [name])
         return frozenset(_Address(address, host) for address in as_account_hosts(addresses))
 
     def _list_node_hosts(self) -> list[str]:
@@ -174,13 +175,13 @@ class HostAdmission:
             return False
         settings = replace(self._settings.connection, connect_timeout=_TIMEOUT, read_timeout=_TIMEOUT)
         try:
-            with closing(await self._in_thread(MysqlConnection.connect, primary, settings)) as link:
+            with closing(await in_pool(self._threads, MysqlConnection.connect, primary, settings)) as link:
                 changes, other_hosts = await self._plan(link, wanted, drops=drops)
                 for change in changes:
                     await await_valid_lease(guard)
                     if self._quiet_primary(cluster_id) != primary:
                         return False
-                    await self._in_thread(link.query_each, _SESSION, change.statement)
+                    await in_pool(self._threads, link.query_each, _SESSION, change.statement)
                     _log_change(cluster_id, change)
         except LeaseLost:
             return False
@@ -191,22 +192,21 @@ class HostAdmission:
         self._done[cluster_id], self._other_hosts[cluster_id] = (record.epoch, wanted), other_hosts
         return True
 
-    async def _in_thread[T](self, function: Callable[..., T], *arguments: object) -> T:
-        return await asyncio.wrap_future(self._threads.submit(function, *arguments))
-
     async def _plan(
         self, primary: MysqlConnection, wanted: Collection[_Address], *, drops: bool
     ) -> tuple[list[_Change], list[str]]:
         """Return the changes, and the hosts that keep their accounts although they are not wanted."""
-        if not await self._in_thread(primary.query, SELECT_PROCEDURES):
+        if not await in_pool(self._threads, primary.query, SELECT_PROCEDURES):
             return [], []  # The operator has created the accounts of this cluster, and keeps them.
-        rows, (session,) = await self._in_thread(primary.query_each, SELECT_HOSTS, "SELECT CURRENT_USER() AS account")
+        rows, (session,) = await in_pool(
+            self._threads, primary.query_each, SELECT_HOSTS, "SELECT CURRENT_USER() AS account"
+        )
         hosts = {str(row["host"]) for row in rows}
         removed = set(filter(self._is_removed, sorted(hosts))) if drops else set()
         changes = []
         for login, addresses in self._list_accounts(wanted):
             noted = {_Address(str(row["address"]), str(row["host"])) for row in rows if row["user"] == login.user}
-            changes += await self._in_thread(_plan_additions, primary, login, addresses, noted)
+            changes += await in_pool(self._threads, _plan_additions, primary, login, addresses, noted)
             changes += _plan_drops(login.user, addresses, noted, removed, str(session["account"]))
         return changes, sorted(hosts - removed - {host for _, host in wanted})
 

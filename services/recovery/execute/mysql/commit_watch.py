@@ -6,7 +6,7 @@ behind waiting commits loses a connection that it cannot get back.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -25,6 +25,7 @@ from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import AccessDenied, MysqlError
 from services.shared.runtime.clock import monotonic_s, sleep, until_tick_s, utc_now
 from services.shared.runtime.logs import TaskThreads
+from services.shared.runtime.system import in_pool
 from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
 
@@ -198,7 +199,7 @@ class CommitWatch:
             await self._sample(watch)
         elif monotonic_s() >= watch.keepalive_s:
             watch.keepalive_s = monotonic_s() + _KEEPALIVE_S
-            await self._in_thread(watch.session.read_sample)
+            await in_pool(self._threads, watch.session.read_sample)
 
     async def _log_in_if_needed(self, watch: _Watch) -> None:
         primary, leads = self._state.snapshot.at(watch.key), self._leads
@@ -207,12 +208,12 @@ class CommitWatch:
             return
         try:
             async with self._logins:
-                await self._in_thread(lambda: watch.session.open(leads=leads))
+                await in_pool(self._threads, lambda: watch.session.open(leads=leads))
         except MysqlError as error:
             watch.login_s = monotonic_s() + (_REFUSAL_PAUSE_S if isinstance(error, AccessDenied) else _LOGIN_PAUSE_S)
 
     async def _sample(self, watch: _Watch) -> None:
-        sample = await self._in_thread(watch.session.read_sample)
+        sample = await in_pool(self._threads, watch.session.read_sample)
         stalls = self._state.commit_stalls.get(watch.key, CommitStalls()).with_sample(sample)
         record = self._state.primaries.get(watch.cluster_id)
         degrade_time = None if record is None else record.degrade_time
@@ -237,7 +238,7 @@ class CommitWatch:
         primary = self._node.policies.topology().at(watch.key)
         if primary is None or primary.responds:
             return None
-        return await self._in_thread(lambda: watch.session.read_server(primary))
+        return await in_pool(self._threads, watch.session.read_server, primary)
 
     async def _check_probation(self, watch: _Watch) -> None:
         situation = self._node.situation(watch.key, automatic=True)
@@ -246,7 +247,7 @@ class CommitWatch:
             return
         replicas = [replica.key for replica in find_replicas_in_service(situation)]
         wait_count = situation.primary.semi_sync.wait_count
-        if len(replicas) < wait_count or await self._in_thread(lambda: self._do_lag(watch.key, replicas, wait_count)):
+        if len(replicas) < wait_count or await in_pool(self._threads, self._do_lag, watch.key, replicas, wait_count):
             self._state.commit_stalls[watch.key] = replace(self._state.commit_stalls[watch.key], lag_time=utc_now())
 
     def _do_lag(self, primary: InstanceKey, replicas: Sequence[InstanceKey], wait_count: int) -> bool:
@@ -261,9 +262,6 @@ class CommitWatch:
                 steady = [replica for replica in steady if _receives_in_time(replica, source)]
                 sleep(_LAG_CHECK_PAUSE_S)
         return len(steady) < wait_count
-
-    async def _in_thread[T](self, call: Callable[[], T]) -> T:
-        return await asyncio.wrap_future(self._threads.submit(call))
 
 
 def _receives_in_time(replica: Session, source: Session) -> bool:

@@ -32,7 +32,7 @@ from services.recovery.core.procedures.safety.startup_options import get_writabl
 from services.recovery.core.procedures.safety.variables import persisted_variables_of, variables_of
 from services.shared.mysql.durable_settings import DURABLE_SETTINGS
 from services.shared.mysql.option_file import unmanaged
-from services.shared.registry.durability import NO_FALLBACK, never_falls_back
+from services.shared.registry.durability import is_endless, never_falls_back
 from services.shared.registry.policy import Durability, stored_policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync
@@ -141,7 +141,7 @@ def _restore_wait(undo: Undo, server: Instance, earlier: SemiSync) -> None:
         waits_without_replicas=earlier.waits_without_replicas,
     )
     has_changed = settings.apply(server) != server
-    would_hang = _is_endless(earlier.timeout) and (present.clients or 0) < earlier.wait_count
+    would_hang = is_endless(earlier.timeout) and (present.clients or 0) < earlier.wait_count
     should_wait = bool(earlier.source_enabled) and not would_hang
     if present.source_enabled and not server.writable:  # Its waiting commits must never be acknowledged.
         undo.operations += [SetSemiSync(timeout=earlier.timeout)] if present.timeout != earlier.timeout else []
@@ -209,7 +209,7 @@ def _end_endless_wait(undo: Undo, cluster: Cluster, server: Instance) -> None:
     """Give a server without recorded semi-sync settings the stock timeout."""
     semi_sync = server.semi_sync
     was_asynchronous = cluster.remembered.replaced_durability == stored_policy(durability=Durability.ASYNC).durability
-    if _is_endless(semi_sync.timeout):
+    if is_endless(semi_sync.timeout):
         undo.operations.append(SetSemiSync(timeout=STOCK_TIMEOUT))
         # Commits that already wait would keep the old timeout, and a dead replica may still count as connected. The
         # waiting commits of a read-only server must never be acknowledged.
@@ -259,7 +259,7 @@ def describe_undo(undo: Undo, server: Instance, *, stays_read_only: bool, is_don
         else:
             if starts_read_only and not stays_read_only:
                 yield f"warning: {key} starts read-only, and nothing will make it writable"
-            if _is_endless(server.semi_sync.timeout) and server.semi_sync.source_enabled:
+            if is_endless(server.semi_sync.timeout) and server.semi_sync.source_enabled:
                 yield f"warning: commits on {key} wait without a timeout whenever no replica acknowledges"
             yield f"{key} keeps settings of primacy; without --undo-settings, this undoes them there: `{statements}`"
     yield from (f"{key} keeps {kept}" for kept in undo.kept)
@@ -277,7 +277,3 @@ def _describe_option_file(server: Instance, *, is_undone: bool) -> str:
         f"warning: {server.key} starts with primacy's option file, and so read-only; without --undo-settings, the"
         " removal of the package on its host deletes that file"
     )
-
-
-def _is_endless(timeout: timedelta | None) -> bool:
-    return timeout is not None and timeout >= NO_FALLBACK

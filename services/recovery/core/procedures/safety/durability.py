@@ -25,7 +25,7 @@ from services.recovery.core.procedures.candidates.outcome import ReplicaSet, why
 from services.recovery.core.procedures.candidates.worst_case import WeaknessKind, find_weaknesses, level_positions
 from services.shared.registry.durability import (
     AFTER_SYNC,
-    NO_FALLBACK,
+    is_endless,
     may_acknowledge,
     never_falls_back,
     why_not_in_force,
@@ -180,7 +180,7 @@ def choose_semi_sync(
     restored_count = min(
         _get_wait_count_to_restore(situation), sum(replica.is_acknowledging for replica in suitable_replicas)
     )
-    timeout = current.timeout if current.timeout and current.timeout < NO_FALLBACK else STOCK_TIMEOUT
+    timeout = current.timeout if current.timeout and not is_endless(current.timeout) else STOCK_TIMEOUT
     return SetSemiSync(
         source=True,
         replica_count=max(1, kept_count, restored_count),
