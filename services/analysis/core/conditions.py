@@ -308,6 +308,7 @@ class Conditions:
         for claim, proof in _PROOFS.items():
             excused = self._find_excused(claim, view, accepted)
             causes = [_false(finding, excused, now) for finding in ordered if _contradicted(finding) is claim]
+            _accept_release(causes, view.context.why_released)
             if _type_of(claim) in alarms:
                 _continue_alarm(causes)
             causes += [self._unknown(claim, gap, excused, now) for gap in ([silent] if stale else proof(view))]
@@ -408,6 +409,13 @@ def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime
     )
     condition.transition_time.FromDatetime(finding.detect_time or now)
     return condition
+
+
+def _accept_release(causes: Iterable[pb.Condition], why_released: str) -> None:
+    """Raise no alarm for a durability that primacy has undone, because an operator has left the mode `act`."""
+    for cause in causes:
+        if cause.reason == FindingKind.DURABILITY_REDUCED.code:
+            cause.accepted = cause.accepted or why_released
 
 
 def _is_critical(cause: pb.Condition) -> bool:

@@ -304,6 +304,7 @@ class Reviewer:
             registry.durability[cluster_id].wait_count if cluster_id in registry.durability else 0,
             self._registry.may_degrade(cluster_id),
             self._registry.log_retention(cluster_id),
+            self._registry.why_released(cluster_id),
         )
         view = ClusterView(self._view.clusters.get(cluster_id) or Cluster(cluster_id, cluster_id), instances, context)
         progress |= advance(self._progress.get(cluster_id, {}), instances, view.reference, self._view.at, limits.lag)

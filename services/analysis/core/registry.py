@@ -20,6 +20,7 @@ from services.shared.registry.items import Registry, Scope, begin_of, end_of
 from services.shared.registry.policy import (
     MIN_LENIENT_TIMEOUT,
     Durability,
+    Mode,
     effective_policy,
     has_strict_timeout,
     values_of,
@@ -48,6 +49,16 @@ class RegistryView:
     def durability(self, cluster_id: str) -> Durability | None:
         """Return the durability that primacy keeps in a cluster."""
         return effective_policy(self.registry, cluster_id).durability
+
+    def why_released(self, cluster_id: str) -> str:
+        """Return why primacy has undone the strict durability that a policy still names; empty if it has not.
+
+        A cluster that primacy has only ever watched has no stored state, or one that mirrors its strict settings.
+        """
+        policy, state = effective_policy(self.registry, cluster_id), self.registry.durability.get(cluster_id)
+        if policy.mode is Mode.ACT or not policy.is_strict or state is None or state.strict:
+            return ""
+        return f"the mode is `{policy.mode.value}`"
 
     def log_retention(self, cluster_id: str) -> timedelta | None:
         """Return the minimum age of the binary logs that the policy of a cluster purges; None = it purges none."""

@@ -219,6 +219,7 @@ class ClusterContext:
         usual_wait_count: The number of acknowledgements per commit that the registry remembers.
         may_degrade: Its policy lets commits continue while no replica acknowledges.
         log_retention: The minimum age of the binary logs that its policy purges; None = it purges none.
+        why_released: Why primacy has undone the strict durability of its policy; empty = it has not.
     """
 
     now: datetime
@@ -232,6 +233,7 @@ class ClusterContext:
     usual_wait_count: int = 0
     may_degrade: bool = False
     log_retention: timedelta | None = None
+    why_released: str = ""
 
 
 class ClusterView:
