@@ -2,8 +2,10 @@
 
 import asyncio
 from functools import partial
+from pathlib import Path
 
 import pytest
+from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2
 
 from services.recovery.core.model.step import RecoveryKind
@@ -113,6 +115,36 @@ def test_servers_are_released_before_primacy_only_watches(flavor: Flavor) -> Non
         assert primary.variables.timeout_s <= 10
 
     run(script, PAIR, "", flavor, node_count=1, has_default_durability=True, agents=Agents.ALL, has_drop_in=True)
+
+
+def test_released_cluster_raises_no_alarm_although_its_policy_names_strict() -> None:
+    async def script(fleet: Fleet) -> None:
+        assert await fleet.workstation.run("policy set fleet --mode observe")
+        await asyncio.sleep(20)
+        health = health_of(fleet)
+        assert health.verdict == health_pb2.VERDICT_HEALTHY, health.story
+        (durable,) = (condition for condition in health.conditions if condition.type == Condition.TYPE_DURABLE)
+        assert (durable.status, durable.accepted) == (Condition.STATUS_FALSE, "the mode is `observe`")
+
+    run(script, PAIR, DEGRADING, node_count=1)
+
+
+@pytest.mark.parametrize("command", ["apply", "delete"])
+def test_each_command_that_leaves_the_mode_act_waits_for_the_release(command: str, tmp_path: Path) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, run_command = fleet.clusters[0], fleet.workstation.run
+        if command == "apply":
+            file = tmp_path / "fleet.toml"
+            file.write_text('[policy]\nmode = "observe"\ndurability = "strict"\ndegrade_after = "5s"\n')
+            assert await run_command(f"apply {file} --reason test"), fleet.workstation.refusal
+        else:
+            assert await run_command(f"policy set {cluster.cluster_id} --mode act")
+            assert await run_command("policy set fleet --mode observe")
+            assert cluster.rightful.variables.timeout_s > 86_400
+            assert await run_command(f"policy delete {cluster.cluster_id}"), fleet.workstation.refusal
+        assert cluster.rightful.variables.timeout_s <= 10
+
+    run(script, PAIR, DEGRADING, node_count=1)
 
 
 def test_servers_are_not_released_in_an_outage() -> None:

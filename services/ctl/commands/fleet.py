@@ -23,6 +23,7 @@ from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import Line, columns, indent, line, strong, warn, wrapped
 from services.shared.runtime.config.values import MAX_FLEET_FILE, exact_size_text, read_text
 from services.shared.runtime.errors import InvalidField
+lazy from services.ctl.commands.registry.durability import await_release
 lazy from services.ctl.fleet_check import check_fleet_file
 lazy from services.ctl.views.impact import consequence_lines
 
@@ -100,6 +101,7 @@ async def apply(
         applied = await _send(session, FLEET.call(lambda stub: stub.ApplyFleet, request), file)
     session.show(lambda: [] if asks else _plan_lines(applied), applied)
     if not applied.impact.changes_nothing:
+        await await_release(session)
         session.show_progress(line(f"Applied {file}."))
     return Exit.OK
 

@@ -109,15 +109,20 @@ async def await_durability(session: CommandSession[Any], policy: registry_pb2.Po
         await asyncio.sleep(_POLL_S)
 
 
-async def await_release(session: CommandSession[Any], policy: registry_pb2.Policy) -> None:
-    """Return when the leader has released the clusters that a policy takes out of the mode `act`, or has failed."""
-    request = policy_pb2.GetPolicyRequest(cluster=policy.cluster_id, instance=policy.instance)
+async def await_release(session: CommandSession[Any], policy: registry_pb2.Policy | None = None) -> None:
+    """Return when the leader has released the clusters that have just left the mode `act`, or has failed to.
+
+    Args:
+        policy: Its scope has left that mode, which the leader may not know yet. None: the leader has made the change.
+    """
+    scope = policy or registry_pb2.Policy()
+    request = policy_pb2.GetPolicyRequest(cluster=scope.cluster_id, instance=scope.instance)
     deadline_s = monotonic_s() + _MAX_S
     with suppress(CtlError):  # The policy is stored, also for a cluster that is not known yet.
         nodes = await leader_first(session.suite)
         while True:
             standing = await session.suite.first(RECOVERY.call(lambda stub: stub.GetPolicy, request), nodes)
-            has_arrived = values_of(standing.effective).get("mode") is not Mode.ACT
+            has_arrived = policy is None or values_of(standing.effective).get("mode") is not Mode.ACT
             if (has_arrived and all(standing.unreleased.values())) or monotonic_s() > deadline_s:
                 break
             await asyncio.sleep(_POLL_S / 5)

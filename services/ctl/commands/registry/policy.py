@@ -294,6 +294,8 @@ async def delete(
     if not is_bound:
         session.show_progress(*impact_lines(deleted.impact))
     session.show(lambda: wrapped([written_line(deleted.policy, scope, removed=True)]), deleted.policy)
+    if any((change.name, change.before) == ("mode", Mode.ACT.value) for change in deleted.impact.value_changes):
+        await await_release(session, deleted.policy)
 
 
 @item_command(app, "list", pb.ListPoliciesRequest)
