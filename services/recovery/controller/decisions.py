@@ -168,7 +168,10 @@ class Decisions:
         if (action := decision.procedure) is not None and action.kind is RecoveryKind.FENCE:
             fenced = known.cluster.member_at(action.server)
             if fenced and fenced.has_restarted and fenced.reading and fenced.reading.read_only is False:
-                state.note_start(fenced.key, Start(fenced.reading.process, is_read_only=False))
+                start = Start(fenced.reading.process, is_read_only=False)
+                # A server that was seen to start read-only has been made writable by a statement.
+                if state.starts.get(fenced.key) != replace(start, is_read_only=True):
+                    state.note_start(fenced.key, start)
         if decision.is_settled:
             self._settled[cluster_id] = state.version_of(cluster_id)
         else:

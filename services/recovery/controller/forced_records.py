@@ -7,6 +7,7 @@ from typing import Final
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import NO_BLOCK, Work
+from services.recovery.core.model.cluster.starts import Start
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
@@ -57,6 +58,8 @@ class ForcedRecords:
         if (token := node.token) is None:
             return
         member = record.member(order.server_uuid) or record
+        if order.read_only_start:
+            node.state.note_start(member.endpoint, Start(order.read_only_start, is_read_only=True))
         outcome = f"{order.owner} forced its writes at {order.since}, when the nodes had no leader"
         step = record_degradation_step(Instance(member.endpoint))
         step = replace(step, number=1, state=StepState.DONE, start_time=utc_now(), outcome=outcome)

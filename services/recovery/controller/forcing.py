@@ -15,6 +15,7 @@ import msgspec
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.cluster.situation import Situation
+from services.recovery.core.model.cluster.starts import find_start
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.agents import AgentFailed, AgentRefused
@@ -124,6 +125,10 @@ class Forcing:
                 raise DeclarationRefused(f"{self._node.name} cannot write {self._file}: {error.strerror}") from None
         self._node.leaderless.orders[self._node.name] = orders
 
+    async def _update(self, order: ForcedWrites) -> ForcedWrites:
+        await self._store([order if other.order_id == order.order_id else other for other in self._orders])
+        return order
+
     async def _carry_out(self, order: ForcedWrites, situation: Situation, steps: Sequence[Step]) -> str:
         """Run steps on the primary; return why one has failed, or "" if none has."""
         if not steps:
@@ -133,6 +138,10 @@ class Forcing:
         token = max((record.recovery.fencing_token for record in self._state.records.values()), default=1)
         guard = _OperatorsWord(token, self._has_leader)
         recovery = Recovery(order.order_id, RecoveryKind.DEGRADE, order.cluster_id, primary.key, started_by=order.owner)
+        if primary.read_only and primary.traits.forgets_read_only:  # Making it writable hides how it has started.
+            start = find_start(await executor.read(primary, settings=True))
+            if start is not None and start.is_read_only:
+                order = await self._update(replace(order, read_only_start=start.process))
         try:
             for step in steps:
                 command = replace(as_command(step), started_in=recovery, instance=primary)
@@ -142,8 +151,7 @@ class Forcing:
             return "a leader has just returned"
         finally:
             executor.release([primary.key])
-        changed = replace(order, process=primary.process)
-        await self._store([changed if other == order else other for other in self._orders])
+        await self._update(replace(order, process=primary.process))
         await self._node.refresh(primary.key)
         return ""
 

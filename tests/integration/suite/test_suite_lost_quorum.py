@@ -74,10 +74,7 @@ async def test_writes_outlast_restarts_in_a_downtime_and_the_mode_observe(lab: L
 
 
 @both_flavors
-async def test_one_command_restores_writes_and_all_heals(lab: Lab, tmp_path: Path, flavor: Flavor, request) -> None:
-    if flavor is Flavor.MARIADB:
-        reason = "after a restart under forced writes, a failover without an agent stays refused"
-        request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
+async def test_one_command_restores_writes_and_all_heals(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await deploy_pair(lab, flavor)
     async with Suite(fleet, tmp_path / "suite") as suite:
         operator, (survivor, *others) = await named_shop(suite, fleet), suite.nodes

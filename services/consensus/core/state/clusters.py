@@ -295,6 +295,8 @@ def _restored(member: ClusterMember) -> ClusterMember | None:
         return replace(member, acknowledged=b"")  # It may have been the primary again, and have acknowledged more.
     bare = ClusterMember(member.server_uuid, member.endpoint, Role.LEFT if member.subcluster else Role.REPLICA)
     kept = replace(bare, **{name: getattr(member, name) for name in _FIELDS_KEPT_BY_RESTORE})
+    if member.starts_read_only:  # Recovery trusts that only if the server has not restarted since.
+        kept = replace(kept, starts_read_only=True, writable_process=member.writable_process, process=member.process)
     return None if kept == bare else kept
 
 

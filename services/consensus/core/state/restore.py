@@ -21,8 +21,8 @@ from services.consensus.core.state.commands import CloseRecovery, Origin, PutIte
 from services.consensus.core.state.directory import Restore
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.recovery_record import RecoveryRecord
-from services.consensus.core.state.registry import Registry
 from services.consensus.core.state.rows import CLUSTERS, REQUESTS, RESTORES
+from services.shared.group_version import GroupVersion
 
 _RECOVERIES_OFF: Final = PutItem(
     Origin(owner="primacy node force-new-group", reason="the group was restored; check topologies and policies first"),
@@ -52,16 +52,19 @@ def restored(copy: Machine, term: int, now_ms: int) -> Machine:
     tables = {
         **copy.tables(),
         RESTORES: (Restore(index, first_epoch=max(copy.directory.next_epoch(), now_ms // 1000)).to_row(1),),
-        CLUSTERS: [_restored_record(record, copy.registry, copy_ms).to_row() for record in copy.clusters.all()],
+        CLUSTERS: [_restored_record(record, copy, copy_ms).to_row() for record in copy.clusters.all()],
         REQUESTS: (),  # A primary is published under a derived request id, which would return the entry of the copy.
     }
     return Machine(copy.mark, tables)
 
 
-def _restored_record(record: StoredCluster, registry: Registry, copy_ms: int) -> StoredCluster:
+def _restored_record(record: StoredCluster, copy: Machine, copy_ms: int) -> StoredCluster:
     """Return what remains of a record. A strict cluster may have been degraded at any time after the copy was made."""
-    is_strict = registry.policy_of(record.cluster_id).is_strict
-    return record.restored().degraded(copy_ms) if is_strict else record.restored()
+    record = record.restored()
+    # Before that version, no publication can end an outdated write freeze, which would then stop applications.
+    if copy.group.version < GroupVersion.V0_5:
+        record = replace(record, closure=None)
+    return record.degraded(copy_ms) if copy.registry.policy_of(record.cluster_id).is_strict else record
 
 
 def _abandonment(record: RecoveryRecord, now_ms: int) -> CloseRecovery:

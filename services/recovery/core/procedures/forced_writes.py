@@ -36,6 +36,7 @@ class ForcedWrites:
     reason: str
     since: str
     process: int = 0
+    read_only_start: int = 0
 
 
 def why_not_forced(situation: Situation, running: Recovery | None) -> str:

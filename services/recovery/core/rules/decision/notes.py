@@ -48,6 +48,7 @@ from services.shared.mysql.extra_transactions import Same, Unknown, compare, why
 from services.shared.topology.drift import Cause, Drift, Drifts
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import REPLACED, Role
 
 UNTIL_ACKNOWLEDGED: Final = datetime(2900, 1, 1, tzinfo=UTC)
@@ -223,24 +224,31 @@ def build_publication_notes(
         identity = recovery.failed_server_uuid or make_placeholder_uuid(recovery.failed)
         notes.append(MemberRecord(identity, recovery.failed, Role.DEPOSED))
     restored_by_uuid = {member.server_uuid: member for member in restored}
-    replicating = {server.server_uuid for server in servers if server.replicating}
+    servers_by_uuid = {server.server_uuid: server for server in (*servers, primary)}
     return [
-        _with_restored(note, restored_by_uuid.get(note.server_uuid), replicates=note.server_uuid in replicating)
+        _with_restored(note, restored_by_uuid.get(note.server_uuid), servers_by_uuid.get(note.server_uuid))
         for note in notes
     ]
 
 
-def _with_restored(note: MemberRecord, restored: MemberRecord | None, *, replicates: bool) -> MemberRecord:
+def _with_restored(note: MemberRecord, restored: MemberRecord | None, server: Instance | None) -> MemberRecord:
     """Return `note`, a member's first record, merged with `restored`, its record from a backup of primacy's state.
 
-    If a former primary `replicates` now, it has rejoined since the backup, so it does not get its old role back.
+    If a former primary replicates now, it has rejoined since the backup, so it does not get its old role back. The
+    evidence of a read-only start ends with a restart since the backup, because the lost group may have seen that fail.
     """
     if restored is None:
         return note
+    has_kept_running = server is not None and match_process(server, restored.process) is ProcessMatch.SAME
+    starts_read_only = restored.starts_read_only and has_kept_running
     if note.role is Role.PRIMARY:
+        note = replace(note, starts_read_only=starts_read_only, writable_process=restored.writable_process)
         return note.with_drift(*restored.drift)
-    role = restored.role if restored.role in REPLACED and not replicates else note.role
-    return replace(restored, endpoint=note.endpoint, role=role).with_drift(*note.drift)
+    was_replaced = restored.role in REPLACED
+    role = restored.role if was_replaced and not (server and server.replicating) else note.role
+    process = restored.process if was_replaced else note.process
+    merged = replace(restored, endpoint=note.endpoint, role=role, process=process, starts_read_only=starts_read_only)
+    return merged.with_drift(*note.drift)
 
 
 def _get_inherited_gtids(successor: Instance, replaced: MemberRecord) -> str:

@@ -16,6 +16,7 @@ from services.consensus.core.state.commands import (
     GrantLease,
     Phase,
     PublishPrimary,
+    RaiseGroupVersion,
     RecordSteps,
     RegisterRecovery,
     StepWrite,
@@ -26,6 +27,7 @@ from services.consensus.core.state.machine import RECOVERY_LEASE, Machine, Resul
 from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.core.state.restore import restored
 from services.shared.group.record import Closure, EffectKind, ForgottenMember, Pause
+from services.shared.group_version import GroupVersion
 from services.shared.runtime.errors import RecordChanged, StaleFencingToken
 from services.shared.topology.role import Role
 
@@ -253,3 +255,17 @@ def test_closure_moves_with_the_role_of_the_primary_and_its_end_owes_writes() ->
     group.apply(RegisterRecovery("r2", TOKEN, "c1", "a:3306", b"", 0, closure=None))
     record = group.machine.clusters.get("c1")
     assert (record.closure, [known.server_uuid for known in record.members if known.owes_writes]) == (None, ["a"])
+
+
+@pytest.mark.parametrize(("version", "is_kept"), [(GroupVersion.V0_4, False), (GroupVersion.V0_5, True)])
+def test_restore_keeps_a_closure_only_if_a_publication_can_end_it(version: int, is_kept: bool) -> None:
+    group = Group()
+    group.apply(RaiseGroupVersion(version))
+    group.apply(RegisterRecovery("r1", TOKEN, "c1", "p:3306", b"", 0, closure=Closure("ann", "moved", 1_000)))
+    assert (restored(group.machine, 2, 5_000).clusters.get("c1").closure is not None) is is_kept
+
+
+def test_restore_keeps_the_evidence_of_a_read_only_start_with_its_process() -> None:
+    proven = member("a", Role.REPLICA, process=7, starts_read_only=True)
+    group = Group(proven, member("b", Role.REPLICA, process=8))
+    assert restored(group.machine, 2, 5_000).clusters.get("c1").members == (proven,)

@@ -16,7 +16,7 @@ from services.recovery.core.model.steps.demote import demote_step
 from services.recovery.core.model.steps.freeze import FreezeCommand, freeze_steps
 from services.recovery.core.model.steps.promote import promote_step
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.rules.decision.notes import build_final_notes
+from services.recovery.core.rules.decision.notes import build_final_notes, build_publication_notes
 from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.role import Role
 from tests.support.recovery.topologies import (
@@ -25,6 +25,7 @@ from tests.support.recovery.topologies import (
     READ,
     P,
     cluster_of,
+    mariadb_primary,
     mariadb_replica,
     primary,
     record_of,
@@ -118,3 +119,16 @@ def test_rollback_starts_the_channel_that_a_freeze_has_found() -> None:
     result = StepResult(1, StepState.DONE, operations=(StopReplica(Threads.IO, "main"),))
 
     assert FreezeCommand(step).finish_step(result, NOW).undo == (StartReplica(Threads.IO, "main"),)
+
+
+@pytest.mark.parametrize(("process", "is_kept"), [(1_000, True), (2_000, False), (0, False)])
+def test_restored_evidence_of_a_read_only_start_ends_with_a_restart(process: int, is_kept: bool) -> None:
+    servers = [
+        replace(server, reading=READ, process=process) for server in (mariadb_primary(), mariadb_replica("a"))
+    ]
+    restored = [
+        MemberRecord(server.server_uuid, server.key, Role.REPLICA, process=1_000, starts_read_only=True)
+        for server in servers
+    ]
+    notes = build_publication_notes(None, servers, servers[0], restored=restored)
+    assert [(note.starts_read_only, note.process) for note in notes] == [(is_kept, process), (is_kept, 0)]
