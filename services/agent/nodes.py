@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final, NoReturn
 
 import grpc
@@ -18,13 +18,13 @@ from primacy.recovery.v1 import agent_pb2 as pb
 from primacy.recovery.v1 import agent_pb2_grpc
 from primacy.recovery.v1.health_pb2 import AgentReport
 
+from services.agent.addresses import resolve
 from services.agent.membership import CertificateCheck, Peer, refusal_of
 from services.agent.memory import Memory
 from services.agent.node_certificates import certificate_check, identify
 from services.agent.settings import AgentSettings
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.own_address import RESOLVER
 from services.shared.runtime.rpc.grpc_client import client_pings, follow, open_channel, open_pinned_channel
 
 log = logging.getLogger(__name__)
@@ -182,7 +182,7 @@ class Nodes:
     async def _identify(self, stream: _Stream) -> None:
         host, _, port = stream.endpoint.rpartition(":")
         host = host.strip("[]")
-        addresses = self._addresses[stream.endpoint] = await _resolve(host)
+        addresses = self._addresses[stream.endpoint] = await resolve(host)
         if self._settings.tls_enabled:
             stream.identity = await identify(host, [str(address) for address in addresses], int(port), self._settings)
 
@@ -284,11 +284,3 @@ async def nodes_for_drop_in(settings: AgentSettings, memory: Memory) -> AsyncIte
     finally:
         task.cancel()
         await asyncio.wait([task])
-
-
-async def _resolve(host: str) -> list[IPv4Address | IPv6Address]:
-    try:
-        return [ip_address(host)]
-    except ValueError:
-        entries = await asyncio.to_thread(RESOLVER.look_up, host)
-        return list(dict.fromkeys(ip_address(entry[4][0]) for entry in entries))

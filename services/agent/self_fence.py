@@ -6,19 +6,19 @@ import math
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
-from ipaddress import ip_address
 from typing import Final, NoReturn, Protocol
 
 from primacy.recovery.v1 import agent_pb2 as pb
 
 from services.agent import isolation, sockets
+from services.agent.addresses import resolve
 from services.agent.clients import Clients
 from services.agent.errors import Refused
 from services.agent.firewall import BLOCKED_NS, Firewall
 from services.agent.isolation import Hold, Isolation, Link, Plan, Verdict
 from services.agent.memory import Memory, StoredFence
 from services.agent.sockets import Socket
-from services.shared.runtime.own_address import RESOLVER
+from services.shared.topology.key import plain_address
 
 log = logging.getLogger(__name__)
 
@@ -173,7 +173,7 @@ class SelfFence:
         addresses = set[str]()
         for host in hosts:
             try:
-                addresses.add(sockets.format_address(ip_address(host)))
+                addresses.add(str(plain_address(host)))
             except ValueError:
                 addresses |= self._resolved.get(host, frozenset())
                 began_s, lookup = self._lookups.get(host, (-math.inf, None))
@@ -183,8 +183,7 @@ class SelfFence:
 
     async def _look_up(self, host: str) -> None:
         with suppress(OSError, UnicodeError):
-            records = await asyncio.to_thread(RESOLVER.look_up, host)
-            self._resolved[host] = frozenset(sockets.format_address(ip_address(record[4][0])) for record in records)
+            self._resolved[host] = frozenset(str(plain_address(str(address))) for address in await resolve(host))
 
 
 def _to_links(connections: Iterable[Socket]) -> list[Link]:

@@ -7,10 +7,11 @@ import struct
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import ip_address
 from typing import Final
 
 from services.agent import netlink
+from services.shared.topology.key import plain_address
 
 _SOCK_DIAG, _BY_FAMILY, _DESTROY = 4, 20, 21  # linux/netlink.h, linux/sock_diag.h
 LISTENING: Final = 1 << 10
@@ -78,14 +79,10 @@ class Socket:
         return self.timer == _WINDOW_PROBE_TIMER and self.retry_count == 0
 
 
-def format_address(address: IPv4Address | IPv6Address) -> str:
-    """Return the one spelling of an address: a server that listens on `::` sees IPv4 clients as `::ffff:…`."""
-    return str((address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address)
-
-
 @functools.lru_cache(maxsize=1024)
 def _unpack_address(packed: bytes) -> str:
-    return format_address(ip_address(packed))
+    """Return the one spelling of an address: a server that listens on `::` sees IPv4 clients as `::ffff:…`."""
+    return str(plain_address(str(ip_address(packed))))
 
 
 def sockets_at(port: int, states: int) -> list[Socket]:

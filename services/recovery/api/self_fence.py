@@ -21,8 +21,7 @@ def build_self_fence(
         is_in_maintenance: An order, such as a pause, prevents its automatic failover.
     """
     if cluster.primary is None or cluster.primary.key != server.key:
-        is_fenced = server.is_read_only and not server.admits_writes
-        is_deposed = cluster.role_of(server.key) in REPLACED and not is_fenced and not is_in_maintenance
+        is_deposed = cluster.role_of(server.key) in REPLACED and not server.is_fenced and not is_in_maintenance
         return SelfFence(role=SelfFence.ROLE_DEPOSED if is_deposed else SelfFence.ROLE_OTHER)
     if is_failing_over or cluster.with_role(Role.CLAIMED):
         return SelfFence(role=SelfFence.ROLE_IN_DOUBT)

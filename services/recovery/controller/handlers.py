@@ -5,10 +5,12 @@ The runner has checked the policy before it calls a handler. Those that need a h
 
 from __future__ import annotations
 
+import asyncio
 import uuid
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from services.recovery.controller.agent_copy import AgentCopy
 from services.recovery.controller.backlog import measure_backlog
@@ -40,6 +42,9 @@ from services.shared.registry.items import author
 
 if TYPE_CHECKING:
     from services.recovery.controller.runner import RecoveryRunner
+
+_REPOINT_WAIT_S: Final = 3.0
+"""A replica's IO thread may need 2 s to stop. A re-point that takes longer waits for a backlog, or will fail."""
 
 
 async def run_on_server(command: Command, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:
@@ -122,6 +127,14 @@ async def _fence_by_hooks(
             return StepResult(failed.number, StepState.DONE, summary)
         refusals.append(f"{hook.hook.name} could not fence it: {outcome.text}")
     return replace(failed, error="; ".join(refusals))
+
+
+async def publish_after_repoint(command: Command, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:
+    """Publish a new primary after a replica has connected to it, so that clients cannot take its connection."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_REPOINT_WAIT_S):
+            await runner.repointed.wait()
+    return await publish(command, guard, runner)
 
 
 async def publish(command: Command, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:

@@ -371,6 +371,11 @@ class Instance(Value, frozen=True):
         return self.takes_writes or (self.reading.last_check_valid and self.read_only is True and not binds_all)
 
     @property
+    def is_fenced(self) -> bool:
+        """Whether it responds, and is read-only for every account."""
+        return self.is_read_only and not self.admits_writes
+
+    @property
     def is_partly_fenced(self) -> bool:
         """Whether it lacks `read_only`, but has what a fence sets first: `offline_mode`, on MariaDB `tx_read_only`."""
         is_offline = self.settings is not None and self.settings.offline_mode

@@ -82,8 +82,7 @@ def choose_port_rule(
     """
     if running_for is None:
         return PortRule.CLOSE if is_replaced or is_failing_over else PortRule.OPEN
-    is_fenced = server.is_read_only and not server.admits_writes
-    awaits_fence = is_replaced and not is_fenced and running_for < _MAX_WAIT_FOR_FENCE
+    awaits_fence = is_replaced and not server.is_fenced and running_for < _MAX_WAIT_FOR_FENCE
     return PortRule.KEEP if is_failing_over or awaits_fence else PortRule.OPEN
 
 

@@ -28,7 +28,7 @@ class PublishCommand(Command):
 class PublishAfterRepointCommand(PublishCommand):
     """Name the new primary once one of the parallel re-points has connected a replica, or after three seconds."""
 
-    handler = "late_publication.publish_after_repoint"
+    handler = "handlers.publish_after_repoint"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
