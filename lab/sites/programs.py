@@ -15,7 +15,7 @@ from lab.stores import find_program
 
 _PACKAGES: Final = {
     "ip": ("iproute2", "bin/ip"),
-    "nft": ("nftables", "sbin/nft"),
+    "nft": ("nftables", "usr/sbin/nft"),
     "mke2fs": ("e2fsprogs", "sbin/mke2fs"),
     "fsfreeze": ("util-linux", "sbin/fsfreeze"),
 }
