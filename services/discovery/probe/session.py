@@ -48,7 +48,8 @@ from services.discovery.core.scheduling.baseline import Baseline, Response
 from services.discovery.ports import Clock
 from services.discovery.probe_calls import not_understood
 from services.shared.mysql.binlog import EVENTS_UP_TO_FIRST_GTID, MIN_EVENTS_UP_TO_FIRST_GTID, first_listed_gtid
-from services.shared.mysql.commit_waits import active, select_blocker, select_disk_activity, select_sessions, wait_cause
+from services.shared.mysql.blockers import select_blocker
+from services.shared.mysql.commit_waits import active, select_disk_activity, select_sessions, wait_cause
 from services.shared.mysql.connect import AnswerPending, ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import (
@@ -410,13 +411,13 @@ class Session:
         cause = wait_cause(dialect.flavor, rows.get("commit_waits", ()), log_locked=bool(self._hanging))
         if cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):
             asked["disk_activity"] = select_disk_activity(dialect, rows["commit_waits"])
-        if cause is WaitCause.LOCK and (select := select_blocker(dialect, rows["commit_waits"])):
+        if self._commits.needs_blocker(self._last, cause) and (select := select_blocker(dialect, rows["commit_waits"])):
             asked["blocker"] = select
         further, now = (self._run(connection, asked), self._clock.utc_now()) if asked else ({}, now)
         events = further.pop("binlog_events", ())
         first_events = further.pop("first_events", ()) if "first_events" in asked else None
         activity = further.pop("disk_activity", _NO_DISK_ACTIVITY if self._status_hangs else ())
-        activity = further.pop("blocker", activity)
+        blocker = further.pop("blocker", ())
         client_threads = further.pop("semi_sync_clients", ())
         if further:
             rows |= further
@@ -438,7 +439,7 @@ class Session:
         if self._is_exposed:
             seen = with_last_state_before_writes(self._last, seen)
         seen = self._writes.with_write_time(seen, events, now)
-        seen = self._commits.with_commit_wait(self._last, seen, cause, activity, rows.get("status", ()), now)
+        seen = self._commits.with_commit_wait(self._last, seen, cause, activity, rows.get("status", ()), now, blocker)
         seen = self._semi_sync_waits.with_wait_start_time(seen, rows.get("status", ()), self._begin_time)
         has_follow_ups = bool(asked.keys() - {"dump_uuids"}) or self._log_gaps.is_searching
         self._in_one_trip = not has_follow_ups and not any(one.idle for one in seen.replica_reports)

@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.results import Row
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.server import Flavor, WaitCause
@@ -25,38 +25,24 @@ _STATES: Final = {  # Commits queue behind one that waits for a replica or for s
     WaitCause.LOCK: ("Waiting for global read lock", "Waiting for commit lock", BACKUP_LOCK),
     WaitCause.UNKNOWN: ("update", "updating", "Update", "Updating"),
 }
-_TABLE_FLUSH: Final = "Waiting for table flush"
+TABLE_FLUSH: Final = "Waiting for table flush"
 """A `FLUSH TABLES` waits for a long query. Readers and the flush itself have this state too, and do not count."""
 _CHANGE_OF_ROWS: Final = re.compile(
     r"\s*(?>/\*.*?\*/\s*)*(INSERT|UPDATE|DELETE|REPLACE|LOAD)\b", re.IGNORECASE | re.DOTALL
 )
 """The group is atomic: otherwise each comment of a client's statement doubles the time of a failing match."""
+TABLE_LOCKS: Final = ("Waiting for table metadata lock", "Waiting for table level lock")
+_READ_OF_ROWS: Final = re.compile(r"\s*(?>/\*.*?\*/\s*)*(SELECT|WITH)\b", re.IGNORECASE | re.DOTALL)
+"""Most transactions begin with a read, and a table lock that stops reads also stops writes."""
 _IDLE_COMMANDS: Final = ("Sleep", "Daemon")
 """Such threads can keep the state of their last statement."""
 _SELECT_THREADS: Final = (
     "SELECT PROCESSLIST_ID AS Id, PROCESSLIST_USER AS User, PROCESSLIST_COMMAND AS Command, PROCESSLIST_TIME AS Time,"
     " PROCESSLIST_STATE AS State, CONVERT(LEFT(PROCESSLIST_INFO, 100) USING ascii) AS Info"
     " FROM performance_schema.threads WHERE PROCESSLIST_ID <> CONNECTION_ID()"
-    " AND PROCESSLIST_COMMAND IN ('Query', 'Execute', 'Killed') AND NOT PROCESSLIST_STATE <=> 'Waiting for backup lock'"
+    " AND PROCESSLIST_COMMAND IN ('Query', 'Prepare', 'Execute', 'Killed')"
+    " AND NOT PROCESSLIST_STATE <=> 'Waiting for backup lock'"
 )
-_BLOCKER_IN_MYSQL: Final = (
-    "SELECT PROCESSLIST_ID AS id, PROCESSLIST_USER AS user, PROCESSLIST_TIME AS age_s"
-    " FROM performance_schema.metadata_locks JOIN performance_schema.threads ON THREAD_ID = OWNER_THREAD_ID"
-    " WHERE LOCK_STATUS = 'GRANTED' AND PROCESSLIST_USER IS NOT NULL"
-    " AND IFNULL(PROCESSLIST_STATE, '') NOT REGEXP '^Waiting for (table|global|commit)'"
-    " AND {holds} ORDER BY {first} DESC, age_s DESC LIMIT 1"
-)
-_HAS_OPEN_TABLE: Final = (
-    "OBJECT_TYPE = 'TABLE' AND OBJECT_SCHEMA <> 'performance_schema'"
-    " AND (PROCESSLIST_COMMAND <> 'Sleep' OR LOCK_TYPE IN ('SHARED_READ_ONLY', 'SHARED_NO_READ_WRITE'))"
-)
-"""An idle transaction keeps its metadata locks, but only `LOCK TABLES` keeps a table open."""
-_IS_AWAITED_TABLE: Final = (
-    "(OBJECT_SCHEMA, OBJECT_NAME) IN (SELECT OBJECT_SCHEMA, OBJECT_NAME FROM performance_schema.metadata_locks"  # noqa: S608
-    f" JOIN performance_schema.threads ON THREAD_ID = OWNER_THREAD_ID"
-    f" WHERE PROCESSLIST_STATE = {literal(_TABLE_FLUSH)})"
-)
-_LOCK_REQUEST: Final = re.compile(r"\s*(FLUSH|BACKUP|SET GLOBAL read_only)\b", re.IGNORECASE)
 
 
 def committed_position(status: Mapping[str, str]) -> BinlogPosition | None:
@@ -84,16 +70,24 @@ def waits_for_replica(session: Row) -> bool:
 
 def _cause_of(session: Row) -> WaitCause | None:
     """Return the cause that the state of a session stands for; `UNKNOWN` for a change of rows in any other state."""
-    listed = (cause for cause, states in _STATES.items() if str(session["State"]).startswith(states))
-    of_change = WaitCause.LOCK if session["State"] == _TABLE_FLUSH else WaitCause.UNKNOWN
-    return next(listed, of_change if _CHANGE_OF_ROWS.match(str(session.get("Info"))) else None)
+    state, statement = str(session["State"]), str(session.get("Info"))
+    for cause, states in _STATES.items():
+        if state.startswith(states):
+            return cause
+    if _CHANGE_OF_ROWS.match(statement):
+        return WaitCause.LOCK if state in (TABLE_FLUSH, *TABLE_LOCKS) else WaitCause.UNKNOWN
+    return WaitCause.LOCK if state in TABLE_LOCKS and _READ_OF_ROWS.match(statement) else None
 
 
-def _waiting(sessions: Sequence[Row], cause: WaitCause) -> list[Row]:
+def list_waiting(sessions: Sequence[Row], cause: WaitCause) -> list[Row]:
     return [session for session in sessions if _cause_of(session) is cause]
 
 
-def _slow(sessions: Sequence[Row]) -> list[Row]:
+def format_ids(sessions: Sequence[Row]) -> str:
+    return ", ".join(str(int(session["Id"])) for session in sessions)
+
+
+def list_slow(sessions: Sequence[Row]) -> list[Row]:
     return [session for session in active(sessions) if int(session["Time"] or 0) >= MIN_WAIT_S]
 
 
@@ -104,30 +98,12 @@ def wait_cause(flavor: Flavor | None, sessions: Sequence[Row], *, log_locked: bo
         log_locked: The binary log is locked. Without this or a waiting commit, a lack of space may concern only the
             temporary file of a query.
     """
-    slow = [session for session in _slow(sessions) if flavor is Flavor.MARIADB or session["State"] != BACKUP_LOCK]
+    slow = [session for session in list_slow(sessions) if flavor is Flavor.MARIADB or session["State"] != BACKUP_LOCK]
     if not slow:
         return None
-    causes = [cause for cause in _STATES if _waiting(slow, cause)]
+    causes = [cause for cause in _STATES if list_waiting(slow, cause)]
     blocks_commits = log_locked or WaitCause.STORAGE in causes
     return next((cause for cause in causes if cause is not WaitCause.DISK_FULL or blocks_commits), None)
-
-
-def select_blocker(dialect: Dialect, sessions: Sequence[Row]) -> str:
-    """Return the statement for the session at the head of a `LOCK` wait: at most one row of `id`, `user` and `age_s`.
-
-    While a flush waits for a long statement, that statement is the blocker. On MySQL, writes to its tables keep waiting
-    even after the flush was killed. Without the Performance Schema no metadata locks are listed, so the holder of a
-    granted lock is not known, and the statement is then empty.
-    """
-    if dialect.lists_threads:
-        if any(session["State"] == _TABLE_FLUSH for session in sessions):
-            return _BLOCKER_IN_MYSQL.format(holds=_HAS_OPEN_TABLE, first=_IS_AWAITED_TABLE)
-        return _BLOCKER_IN_MYSQL.format(holds="OBJECT_TYPE = 'GLOBAL'", first="LOCK_TYPE = 'SHARED'")
-    if not any(_LOCK_REQUEST.match(str(session["Info"])) for session in _waiting(sessions, WaitCause.LOCK)):
-        return ""
-    ids = ", ".join(str(int(session["Id"])) for session in _waiting(_slow(sessions), WaitCause.UNKNOWN))
-    select = "SELECT ID AS id, USER AS user, TIME AS age_s FROM information_schema.processlist"
-    return f"{select} WHERE ID IN ({ids}) ORDER BY TIME DESC LIMIT 1" if ids else ""
 
 
 def select_disk_activity(dialect: Dialect, sessions: Sequence[Row]) -> str:
@@ -140,6 +116,7 @@ def select_disk_activity(dialect: Dialect, sessions: Sequence[Row]) -> str:
     - `pending`: whether InnoDB is in a write of its redo log or of a row. Neither a scan nor a wait for a lock is
       pending. MariaDB does not report writes of the redo log, and on a frozen disk it may hang as it opens the table.
     - `row_locked`: whether every long change of rows waits for a row lock.
+    - `change_count`: the number of long changes of rows.
     """
     schema = "information_schema" if dialect.mariadb else "performance_schema"
     status = f"SELECT SUM(VARIABLE_VALUE) FROM {schema}.global_status WHERE VARIABLE_NAME IN"  # noqa: S608
@@ -149,18 +126,19 @@ def select_disk_activity(dialect: Dialect, sessions: Sequence[Row]) -> str:
             " + (SELECT SUM_NUMBER_OF_BYTES_WRITE FROM performance_schema.file_summary_by_event_name"
             " WHERE EVENT_NAME = 'wait/io/file/sql/binlog')"
         )
-    changing = _waiting(_slow(sessions), WaitCause.UNKNOWN)
+    changing = list_waiting(list_slow(sessions), WaitCause.UNKNOWN)
     in_row = "trx_state = 'RUNNING' AND trx_operation_state IN ('inserting', 'updating or deleting')"
     pending = f"({status} ('Innodb_os_log_pending_writes', 'Innodb_os_log_pending_fsyncs')) > 0"
     pending += f" OR {_of_transactions(f'MAX({in_row})', changing)}"
     if dialect.mariadb and any(session["State"] == "Opening tables" for session in changing):
         pending = "1"
     row_locked = _of_transactions(f"SUM(trx_state = 'LOCK WAIT') = {len(changing)}", changing)
-    row_count = _of_transactions("MAX(trx_rows_modified)", [*_waiting(sessions, WaitCause.STORAGE), *changing])
-    return f"SELECT {written} AS written, {pending} AS pending, {row_locked} AS row_locked, {row_count} AS row_count"
+    row_count = _of_transactions("MAX(trx_rows_modified)", [*list_waiting(sessions, WaitCause.STORAGE), *changing])
+    counts = f"{row_count} AS row_count, {len(changing)} AS change_count"
+    return f"SELECT {written} AS written, {pending} AS pending, {row_locked} AS row_locked, {counts}"
 
 
 def _of_transactions(aggregate: str, sessions: Sequence[Row]) -> str:
-    ids = ", ".join(str(int(session["Id"])) for session in sessions)
+    ids = format_ids(sessions)
     select = f"SELECT {aggregate} FROM information_schema.innodb_trx WHERE trx_mysql_thread_id IN ({ids})"  # noqa: S608
     return f"({select})" if ids else "0"

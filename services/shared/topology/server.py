@@ -219,7 +219,7 @@ class WaitCause(enum.Enum):
             WaitCause.STORAGE: "its disk is frozen or full, and completes no write",
             WaitCause.DISK_FULL: "its disk is full",
             WaitCause.SEMI_SYNC: "no replica acknowledges",
-            WaitCause.LOCK: "a session, such as a backup, holds or requests the global read lock, or flushes tables",
+            WaitCause.LOCK: "a session holds or requests a lock, as a backup or an ALTER TABLE does",
             WaitCause.BUSY: "a large transaction is being committed, or its disk is overloaded",
         }.get(self, "the cause is not known")
 
@@ -240,6 +240,12 @@ class CommitWait:
     begin_time: datetime
     cause: WaitCause = WaitCause.UNKNOWN
     blocker: BlockingSession | None = None
+    has_queue: bool = False
+
+    @property
+    def stops_writes(self) -> bool:
+        """False if a single session waits without a known cause, because it may only be slow."""
+        return self.cause is not WaitCause.UNKNOWN or self.has_queue
 
 
 class WriteProbeState(enum.Enum):

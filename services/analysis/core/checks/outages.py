@@ -110,8 +110,7 @@ def no_writer(view: ClusterView) -> Iterator[Seen]:
 def _commits_wait(primary: Instance, view: ClusterView) -> bool:
     """Return whether no commit completes on a primary, whatever it waits for."""
     wait, seen_time = primary.commit_wait, primary.reading.last_seen_time
-    # A failed disk has its own finding, and without a known cause the session may only be slow.
-    if wait and seen_time and not wait.cause.is_failure and wait.cause is not WaitCause.UNKNOWN:
+    if wait and seen_time and wait.stops_writes and not wait.cause.is_failure:  # A failed disk has its own finding.
         # A node that reads late must not raise an alarm for a wait that the server has ended since.
         timeout = primary.semi_sync.timeout if wait.cause is WaitCause.SEMI_SYNC else None
         start_time = wait.begin_time - timedelta(seconds=MIN_WAIT_S)
@@ -126,7 +125,7 @@ def why_commits_wait(primary: InstanceKey, wait: CommitWait, now: datetime) -> t
     if (blocker := wait.blocker) is not None:
         session = f"session {blocker.connection_id} of {blocker.user}, age {_span(now - blocker.begin_time)}"
         kill = RunSql(primary, (f"KILL {blocker.connection_id}",), "end that session, and roll back its transaction")
-        return f"commits on {primary} wait for {session}, which holds a global lock or delays a flush", Advice.of(kill)
+        return f"commits on {primary} wait for a lock, behind {session}", Advice.of(kill)
     unblock = by_hand(f"end the session that blocks the commits; SHOW PROCESSLIST on {primary} shows it")
     advice = ACKNOWLEDGING_REPLICA if wait.cause is WaitCause.SEMI_SYNC else unblock
     return f"commits on {primary} wait ({wait.cause.text})", advice

@@ -35,6 +35,12 @@ class CommitProgress:
         """The last value of the disk write counter, and the time at which that value was first seen."""
         self._acknowledged_count: str | None = None
 
+    @staticmethod
+    def needs_blocker(previous: Instance, cause: WaitCause | None) -> bool:
+        """Return whether writes wait for a lock. The process list shows no row lock, so the previous probe tells."""
+        was_locked = previous.commit_wait is not None and previous.commit_wait.cause is WaitCause.LOCK
+        return cause is WaitCause.LOCK or (cause is WaitCause.UNKNOWN and was_locked)
+
     def with_commit_wait(
         self,
         previous: Instance,
@@ -43,14 +49,16 @@ class CommitProgress:
         activity_rows: Rows,
         status_rows: Rows,
         now: datetime,
+        blocker_rows: Rows = (),
     ) -> Instance:
         """Return `instance` with its `commit_wait`, which shows why and since when commits are blocked.
 
         Args:
             previous: The previous reading of the server.
             cause: The reason why writes wait, according to the process list, or None if no write waits.
-            activity_rows: The disk activity counters or, for a lock, the blocking session. Empty if they were not read.
+            activity_rows: The disk activity counters. Empty if they were not read.
             status_rows: The server's status variables. Empty if they were not read.
+            blocker_rows: The session that holds a lock. Empty if it is not known.
         """
         # Commits are acknowledged in order. While a commit waits, client retries still make the binary log grow.
         acknowledged_count = (
@@ -73,7 +81,9 @@ class CommitProgress:
             else CommitWait(now, cause)
         )
         if cause is WaitCause.LOCK:
-            wait = replace(wait, blocker=_parse_blocker(activity_rows, wait.blocker, now))
+            wait = replace(wait, blocker=_parse_blocker(blocker_rows, wait.blocker, now))
+        elif cause is WaitCause.UNKNOWN:
+            wait = replace(wait, has_queue=_has_queue(activity_rows))
         return altered(instance, commit_wait=wait)
 
     def _refine_cause(self, cause: WaitCause, activity_rows: Rows, now: datetime) -> WaitCause | None:
@@ -81,13 +91,15 @@ class CommitProgress:
 
         `cause` is `STORAGE` for a long commit, or `UNKNOWN` for a long change of rows. A long commit, or pending I/O,
         counts as a storage failure only if the disk is idle, and otherwise as `BUSY`. A long change of rows is harmless
-        only if the disk is being written or a row lock explains it.
+        only if the disk is being written, or if it is the only one that waits for a row lock.
         """
         disk, is_idle = activity_rows[0] if activity_rows else {}, self._is_disk_idle(activity_rows, now)
         if cause is WaitCause.STORAGE or int(disk.get("pending") or 0):
             return WaitCause.STORAGE if is_idle else WaitCause.BUSY
+        if int(disk.get("row_locked") or 0):
+            return WaitCause.LOCK if _has_queue(activity_rows) else None
         is_writing = disk.get("written") is not None and not is_idle
-        return None if is_writing or int(disk.get("row_locked") or 0) else WaitCause.UNKNOWN
+        return None if is_writing else WaitCause.UNKNOWN
 
     def _is_disk_idle(self, activity_rows: Rows, now: datetime) -> bool:
         """Record the disk write counter, and return whether it has stood still for long enough; False if unknown."""
@@ -98,6 +110,10 @@ class CommitProgress:
         return (
             now - self._last_disk_write[1] >= _DISK_IDLE_TIME + int(activity_rows[0]["row_count"] or 0) * _TIME_PER_ROW
         )
+
+
+def _has_queue(activity_rows: Rows) -> bool:
+    return bool(activity_rows) and int(activity_rows[0].get("change_count") or 0) > 1
 
 
 def _parse_blocker(rows: Rows, previous_blocker: BlockingSession | None, now: datetime) -> BlockingSession | None:

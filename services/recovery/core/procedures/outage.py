@@ -63,7 +63,7 @@ def _estimate_wait_start(primary: Instance, replicas: Sequence[Instance]) -> dat
     is_recent = start_time and noticed_time and noticed_time - start_time <= STALE_AFTER
     if awaits_replica and semi_sync.source_status and start_time and is_recent:
         return start_time + _HALF_PROBE_INTERVAL
-    if wait is None or wait.cause is WaitCause.UNKNOWN:  # Without a cause, one session may only have been slow.
+    if wait is None or not wait.stops_writes:
         return None
     return wait.begin_time - timedelta(seconds=MIN_WAIT_S)
 

@@ -397,7 +397,7 @@ FULL = Instance(
     channels_left_over=True,
     tx_read_only=True,
     read_only_write_time=NOW,
-    commit_wait=CommitWait(NOW, WaitCause.LOCK, BlockingSession(17, "backup", NOW)),
+    commit_wait=CommitWait(NOW, WaitCause.LOCK, BlockingSession(17, "backup", NOW), has_queue=True),
     grey=GreyState(
         WriteProbeState.BLOCKED,
         1021,

@@ -35,6 +35,9 @@ STATES = {
         pytest.param({"semi_sync_s": 9, "commits_per_s": 1}, WaitCause.SEMI_SYNC, id="clients_try_again"),
         pytest.param({"lock_s": 9}, WaitCause.LOCK, id="backup"),
         pytest.param({"update_s": 9, "row_locked": 1}, None, id="row_lock"),
+        pytest.param({"update_s": 9, "row_locked": 1, "changes": 2}, WaitCause.LOCK, id="queue_for_a_row"),
+        pytest.param({"update_s": 9, "row_locked": 1, "changes": 50, "commits_per_s": 1}, None, id="hot_row"),
+        pytest.param({"update_s": 9, "changes": 2}, WaitCause.UNKNOWN, id="queue_without_a_cause"),
         pytest.param({"update_s": 9, "bytes_per_s": 1}, None, id="large_update"),
         pytest.param({"update_s": 9}, WaitCause.UNKNOWN, id="update_without_progress"),
         pytest.param({"update_s": 9, "pending": 1}, WaitCause.STORAGE, id="frozen_before_commit"),
@@ -52,11 +55,13 @@ def test_cause_after_a_minute(facts: dict[str, int], expected: WaitCause | None)
                 "pending": facts.get("pending"),
                 "row_locked": facts.get("row_locked"),
                 "row_count": facts.get("rows"),
+                "change_count": facts.get("changes", 1),
             }
         ]
         server = progress.with_commit_wait(server, newer, cause, activity, (), at(second))
     assert (server.commit_wait.cause if server.commit_wait else None) is expected
     assert server.commit_wait is None or server.commit_wait.begin_time <= at(2)
+    assert server.commit_wait is None or server.commit_wait.stops_writes is (facts != {"update_s": 9})
     assert progress.with_commit_wait(server, server, None, (), (), at(60)).commit_wait is None
 
 
@@ -93,6 +98,20 @@ def test_only_a_write_counts_in_an_unlisted_state(statement: str | None, expecte
 def test_pending_flush_is_a_lock_only_if_a_write_waits_for_it(statement: str, cause: WaitCause | None) -> None:
     session = {"Command": "Query", "Time": "20", "State": "Waiting for table flush", "Info": statement}
     assert wait_cause(Flavor.MYSQL, [session], log_locked=False) is cause
+
+
+@pytest.mark.parametrize(
+    ("statement", "cause"),
+    [
+        ("INSERT INTO t VALUES (1)", WaitCause.LOCK),
+        ("/* cart */ select * from t for update", WaitCause.LOCK),
+        ("ALTER TABLE t ADD c INT", None),
+        ("LOCK TABLES t WRITE", None),
+    ],
+)
+def test_table_lock_counts_only_if_a_use_of_rows_waits_for_it(statement: str, cause: WaitCause | None) -> None:
+    session = {"Command": "Query", "Time": "20", "State": "Waiting for table metadata lock", "Info": statement}
+    assert wait_cause(Flavor.MARIADB, [session], log_locked=False) is cause
 
 
 def test_only_on_mariadb_does_the_backup_lock_stop_commits() -> None:
