@@ -5,6 +5,7 @@ Streams send the complete state first, then the changes, and progress messages w
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from datetime import timedelta
@@ -19,6 +20,7 @@ from services.consensus.api import convert
 from services.consensus.app import ConsensusApp
 from services.consensus.core.state.audit import first_id
 from services.consensus.core.state.commands import AddAuditRecords, AuditRecord
+from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.member_loop import MemberLoop
 from services.shared.registry.settings import AUDIT_KEEP, DEFAULT_AUDIT_KEEP, KNOWN
@@ -196,7 +198,7 @@ class AuditServicer(audit_pb2_grpc.AuditServiceServicer):
         given = fields_from_request(request)
         size, begin = given["page_size"], _begin_of(given["page_token"])
         since = first_id(max(request.since_time.ToMilliseconds(), wall_clock_ms() - self._keep_ms()))
-        matches = _filter_of(request)
+        matches = build_filter(request, self._app.loop.machine)
         response = audit_pb2.ListAuditRecordsResponse()
         for count, record in enumerate(self._app.loop.machine.audit.before(begin), start=1):
             if record.audit_id < since:
@@ -237,14 +239,39 @@ def _begin_of(place: Place | None) -> str:
             raise foreign_token()
 
 
-def _filter_of(request: audit_pb2.ListAuditRecordsRequest) -> Callable[[audit_pb2.AuditRecord], bool]:
+def build_filter(
+    request: audit_pb2.ListAuditRecordsRequest, machine: Machine
+) -> Callable[[audit_pb2.AuditRecord], bool]:
+    """Return a test of whether a record has the caller, the method and the text of a request."""
     caller, method, text = request.caller.lower(), request.method.lower(), request.text.lower()
+    in_json = json.dumps(text, ensure_ascii=False)[1:-1]  # The arguments have a backslash before each quote.
+    other_names = set(_list_names_of_clusters(text, machine)) if text else set()
 
-    def matches(record: audit_pb2.AuditRecord) -> bool:
-        return (
-            caller in f"{record.caller}\n{record.claimed_name}".lower()
-            and method in record.method.lower()
-            and text in "\n".join((record.arguments, record.replaced, *record.changes)).lower()
-        )
+    def has_text(record: audit_pb2.AuditRecord) -> bool:
+        content = "\n".join((record.arguments, record.replaced, *record.changes)).lower()
+        if text in content or in_json in content:
+            return True
+        return record.recovery_id in other_names or not other_names.isdisjoint(content.split('"'))
 
-    return matches
+    return lambda record: (
+        caller in f"{record.caller}\n{record.claimed_name}".lower()
+        and method in record.method.lower()
+        and has_text(record)
+    )
+
+
+def _list_names_of_clusters(text: str, machine: Machine) -> Iterator[str]:
+    """Yield the ids, the servers and the recoveries of the clusters whose aliases contain a text.
+
+    A request rarely has the alias: a policy names the id of its cluster, and a switchover the primary.
+    """
+    aliases = {primary.cluster_id: primary.alias for primary in machine.directory.all()}
+    aliases |= {item.key: item.value.alias for item in machine.registry.all("cluster_name")}
+    cluster_ids = {cluster_id for cluster_id, alias in aliases.items() if text in alias.lower()}
+    for cluster_id in cluster_ids:
+        yield cluster_id
+        yield from (member.endpoint for member in machine.clusters.get(cluster_id).members)
+        if (primary := machine.directory.get(cluster_id)) is not None:
+            yield f"{primary.host}:{primary.port}"
+            yield from (f"{former.host}:{former.port}" for former in primary.former)
+    yield from (recovery.recovery_id for recovery in machine.journal.all() if recovery.cluster_id in cluster_ids)
