@@ -126,7 +126,11 @@ class Trust:
         name, grants = identity.name, self._grants_of(identity.names)
         token = self._token(credentials.token, now) if credentials.token else None
         if token is not None:
-            name, grants = f"token:{token.holder}", (*grants, *_grants((token.role,)))
+            of_token = _grants((token.role,))
+            # The audit log must name the credential that has permitted a call, and not a weaker token beside it.
+            if _rank(of_token) >= _rank((Grant(Role.NODE),) if own else grants):
+                name = f"token:{token.holder}"
+            grants = (*grants, *of_token)
         if own:
             return Caller(name, credentials.address, Role.NODE)
         # An agent and a router have the names of their hosts, which may have roles for other programs.
@@ -189,6 +193,12 @@ class Trust:
         if token is None or now >= token.expire_time.ToDatetime(UTC):
             raise TokenRefused
         return token
+
+
+def _rank(grants: Sequence[Grant]) -> tuple[Role, bool]:
+    """Return a value that orders credentials by how much they may change."""
+    ranks = ((min(grant.role, Role.ADMIN), not grant.clusters) for grant in grants if grant.role > Role.VIEWER)
+    return max(ranks, default=(Role.VIEWER, True))
 
 
 def _grants(roles: Sequence[str]) -> tuple[Grant, ...]:

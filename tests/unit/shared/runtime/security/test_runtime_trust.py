@@ -55,6 +55,25 @@ def test_clusters_of_a_certificate_and_of_a_token_add_up() -> None:
     assert (caller.name, caller.role, caller.clusters) == ("token:ci", Role.VIEWER, ("shop [ab]*", "shop*"))
 
 
+@pytest.mark.parametrize(
+    ("identity", "token_role", "name"),
+    [
+        (Identity("unix:root", own=True), "viewer", "unix:root"),
+        (Identity("unix:root", own=True), "admin", "token:ci"),
+        (Identity("unix:eve", frozenset({"unix:eve"})), "viewer", "unix:eve"),
+        (Identity("unix:eve", frozenset({"unix:eve"})), "operator@shop", "unix:eve"),
+        (Identity("unix:eve", frozenset({"unix:eve"})), "operator", "token:ci"),
+        (Identity("cert:ann", frozenset({ADMIN})), "operator", "cert:ann"),
+        (Identity("unix:bob", frozenset({"unix:bob"})), "viewer", "token:ci"),
+    ],
+)
+def test_caller_is_named_by_a_token_unless_its_other_credential_may_change_more(
+    identity: Identity, token_role: str, name: str
+) -> None:
+    trust = Trust(trust_state({"unix:eve": "operator"}, bearer_token("ci", token_role, "secret")), None, ())
+    assert trust.caller_of(CallerCredentials(identity, token="secret"), NOW).name == name
+
+
 def root() -> Signer:
     key = new_key()
     return Signer(key, x509.load_pem_x509_certificates(Signer.root_certificate(key, NOW)))
