@@ -160,4 +160,4 @@ async def report(
 
     first = report_pb2.GetReportRequest(cluster=cluster, since_time=since_time, until_time=until_time, labels=label)
     response = await all_pages(get_page, first)
-    session.show(lambda: report_lines(response), response)
+    session.show(lambda: report_lines(response, first.labels), response)

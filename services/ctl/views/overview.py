@@ -74,7 +74,7 @@ def server_table_lines(servers: Iterable[Instance], cluster_names: Mapping[str, 
     return _table((HEADER[0], "CLUSTER", "ROLE", *HEADER[1:]), rows, "no server matches")
 
 
-def report_lines(report: report_pb2.GetReportResponse) -> list[Line]:
+def report_lines(report: report_pb2.GetReportResponse, labels: Sequence[str] = ()) -> list[Line]:
     """Return a line for each cluster, the recoveries that may have lost data, and what is missing from the figures."""
     header = ("CLUSTER", "FAILOVERS", "SWITCHOVERS", "NO WRITES", "LOST", "ONE COPY", "UNPROTECTED", "UNOBSERVED")
     is_pruned = report.HasField("journal_begin_time")
@@ -87,6 +87,7 @@ def report_lines(report: report_pb2.GetReportResponse) -> list[Line]:
     gaps = [line(f"{_period_text(gap)} ({span_text(_length(gap))})") for gap in report.gaps if gap in longest]
     if omitted := len(report.gaps) - len(gaps):
         gaps.append(line(dim(and_more(omitted, "{}, which are shorter; see --output json"))))
+    if_empty = f"no cluster has the labels {','.join(labels)}" if labels else "no cluster is known"
     notes = []
     if is_pruned:
         since = second_text(report.journal_begin_time)
@@ -95,9 +96,7 @@ def report_lines(report: report_pb2.GetReportResponse) -> list[Line]:
         notes.append(f"No response from {', '.join(report.silent_nodes)}, which may have observed more.")
     return [
         line(_period_text(report.period)),
-        *_table(
-            header, [_report_cells(cluster, "+" * is_pruned) for cluster in report.clusters], "no cluster is known"
-        ),
+        *_table(header, [_report_cells(cluster, "+" * is_pruned) for cluster in report.clusters], if_empty),
         *section("possible losses", losses),
         *section("not observed by any node", gaps),
         *wrapped(line(warn(note)) for note in notes),

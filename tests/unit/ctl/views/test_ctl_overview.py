@@ -73,3 +73,8 @@ def test_period_takes_times_and_ages(since):
 def test_mistaken_period_is_refused(period):
     with pytest.raises(CtlError):
         parse_period(*period)
+
+
+def test_empty_report_names_the_labels_that_no_cluster_has() -> None:
+    lines = report_lines(pb.GetReportResponse(), ["team=pay", "tier=1"])
+    assert plain(lines[1]) == "no cluster has the labels team=pay,tier=1"
