@@ -72,7 +72,7 @@ class RecoveryRows:
             )
             for recovery in (await self._recovery.ListRecoveries(request, timeout=_CALL_S)).recoveries:
                 if recovery.recovery_id in self._rows and recovery.HasField("end_time"):
-                    self._corrected_losses[recovery.recovery_id] = rows.loss_row(recovery.narrative)
+                    self._corrected_losses[recovery.recovery_id] = rows.loss_row(recovery.loss, recovery.narrative)
                     self._show(recovery.recovery_id)
             self._unchecked = {key: record for key, record in self._unchecked.items() if record is not records.get(key)}
             if not self._unchecked:

@@ -18,7 +18,7 @@ from primacy.consensus.v1 import cluster_pb2, consensus_pb2, journal_pb2, primar
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, report_pb2
 from primacy.topology.v1 import topology_pb2
 
-from services.shared.narration.loss import count_lost, name_loss
+from services.shared.narration.loss import count_lost, name_loss, summarize_loss
 from services.shared.narration.recoveries import format_outage, name_drain_state, narrate
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.convert import instance_from_proto
@@ -164,7 +164,7 @@ def recovery_row(record: journal_pb2.RecoveryRecord) -> Row:
         promoted=narrative.promoted or None,
         by=recovery.started_by,
         error=recovery.error,
-        loss=loss_row(narrative),
+        loss=loss_row(recovery.loss, narrative),
         acknowledged=record.HasField("acknowledgement") or None,
         start=_milliseconds(record.register_time) or _milliseconds(recovery.start_time),
         end=_milliseconds(record.close_time) or _milliseconds(recovery.end_time),
@@ -175,11 +175,12 @@ def recovery_row(record: journal_pb2.RecoveryRecord) -> Row:
     )
 
 
-def loss_row(narrative: recovery_pb2.Narrative) -> Row | None:
+def loss_row(loss: recovery_pb2.Loss, narrative: recovery_pb2.Narrative) -> Row | None:
     """Return what a recovery may have lost; None if it has lost nothing."""
     if not narrative.may_have_lost and not narrative.found_loss:
         return None
-    return _compact(text=narrative.loss, count=narrative.max_lost_transactions or None)
+    title = summarize_loss(loss, is_found=narrative.found_loss)
+    return _compact(title=title, text=narrative.loss, count=narrative.max_lost_transactions or None)
 
 
 def verdict_row(fleet: health_pb2.FleetHealth) -> Row:

@@ -36,7 +36,20 @@ def phrase_loss(loss: Loss, *, has_own_writes: bool, has_lost_nothing: bool) -> 
 
 
 def name_loss(loss: Loss) -> str:
+    if loss.state == Loss.STATE_UNKNOWN and (count := count_transactions(loss.gtid_set)):
+        return f"{count} or more"
     return "none so far" if loss.provisional else _NAMES.get(loss.state, "not stated")
+
+
+def summarize_loss(loss: Loss, *, is_found: bool) -> str:
+    """Return a title for a possible loss, or for transactions that a comparison has found on one server only."""
+    count = count_transactions(loss.gtid_set)
+    amount = f"{count or 'some'} transaction{'s' * (count != 1)}"
+    if is_found:
+        return f"Found {amount} that the primary lacks"
+    if count is None:
+        return "Transactions may be lost"
+    return f"Loss: up to {amount}" if loss.state == Loss.STATE_BOUNDED else f"Loss: {amount}, and possibly more"
 
 
 def describe_loss(loss: Loss, former: str) -> str:
@@ -44,7 +57,8 @@ def describe_loss(loss: Loss, former: str) -> str:
     if loss.state == Loss.STATE_PROVEN_NONE:
         return f"none so far; {former} is checked when it responds" if loss.provisional else "none"
     if loss.state != Loss.STATE_BOUNDED:
-        return f"not known: {loss.proof.rstrip('.')}"
+        amount = f"{describe_transactions(loss.gtid_set)}, and possibly more" if loss.gtid_set else "not known"
+        return f"{amount}: {loss.proof.rstrip('.')}"
     count = count_lost(loss)
     amount = "some transactions" if count is None else f"up to {count} transaction{'s' * (count != 1)}"
     return f"{amount}, {abbreviated(loss.gtid_set, _MAX_GTID_SET)}"

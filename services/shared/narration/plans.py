@@ -19,7 +19,14 @@ from services.shared.narration.impact import (
     gives_up_data,
 )
 from services.shared.narration.loss import count_transactions, describe_transactions
-from services.shared.narration.recoveries import FAILOVERS, name_procedure, narrate, summarize_change, summarize_plan
+from services.shared.narration.recoveries import (
+    CHANGES,
+    FAILOVERS,
+    name_procedure,
+    narrate,
+    summarize_change,
+    summarize_plan,
+)
 from services.shared.topology.gtid import GtidSet
 from services.shared.wording import first_few
 
@@ -38,26 +45,6 @@ _HEADLINES: Final[Mapping[int, str]] = {
     pb.RECOVERY_KIND_REJOIN: "Let {server} replicate from {successor} again",
     pb.RECOVERY_KIND_REBUILD: "Replace all data of {server} with a copy of {donor}",
 }
-_CHANGE_HEADLINES: Final[Mapping[int, str]] = {
-    change_pb2.CHANGE_KIND_RELOCATE: "Move {server} below {source}",
-    change_pb2.CHANGE_KIND_MOVE_UP: "Move {server} below {source}",
-    change_pb2.CHANGE_KIND_RELOCATE_REPLICAS: "Move the replicas of {server} below {source}",
-    change_pb2.CHANGE_KIND_REGROUP_REPLICAS: "Move the other replicas of {server} below {source}",
-    change_pb2.CHANGE_KIND_TAKE_SIBLINGS: "Move the siblings of {server} below it",
-    change_pb2.CHANGE_KIND_TAKE_SOURCE: "Swap {server} with its source",
-    change_pb2.CHANGE_KIND_MAKE_CO_PRIMARY: "Make {server} a co-primary",
-    change_pb2.CHANGE_KIND_DETACH: "Detach {server} from its source",
-    change_pb2.CHANGE_KIND_REATTACH: "Attach {server} to its source again",
-    change_pb2.CHANGE_KIND_RESTART_REPLICATION: "Restart replication on {server}",
-    change_pb2.CHANGE_KIND_START_REPLICATION: "Start replication on {server}",
-    change_pb2.CHANGE_KIND_STOP_REPLICATION: "Stop replication on {server}",
-    change_pb2.CHANGE_KIND_RESET_REPLICA: "Remove the replication channel of {server}",
-    change_pb2.CHANGE_KIND_SKIP_TRANSACTION: "Skip the failed transaction on {server}",
-    change_pb2.CHANGE_KIND_INJECT_EMPTY: "Inject the errant transactions of {server} as empty ones on the primary",
-    change_pb2.CHANGE_KIND_ENABLE_CLUSTER_GTID: "Enable GTIDs in the cluster of {server}",
-    change_pb2.CHANGE_KIND_CONFIGURE_SERVERS: "Configure the servers in the cluster of {server}",
-}
-"""Other changes are named by the purpose of their last step."""
 
 
 def describe_goal_reached(state: str) -> Impact:
@@ -155,10 +142,11 @@ def describe_change(change: pb.TopologyChange) -> Impact:
     if change.refusal or not change.steps:
         return Impact(headline=_capitalize(summarize_change(change)))
     server, last_step = change.instance, change.steps[-1]
-    headline = _CHANGE_HEADLINES.get(change.kind, "").format(server=server, source=change.source)
     is_reversible = all(step.undo_statements or not step.statements for step in change.steps)
     impact = Impact(
-        headline=headline or f"On {server}: {last_step.purpose}",
+        headline=_capitalize(summarize_change(change))
+        if change.kind in CHANGES
+        else f"On {server}: {last_step.purpose}",
         cancellable=True,
         cancellation=_ROLLED_BACK if is_reversible else "It can be cancelled, but some steps are not rolled back.",
     )

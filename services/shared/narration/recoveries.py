@@ -111,6 +111,26 @@ _WORDS: Final[Mapping[int, _Words]] = {
         "the durability settings were applied to {failed} and its replicas",
     ),
 }
+CHANGES: Final[Mapping[int, str]] = {
+    change_pb2.CHANGE_KIND_RELOCATE: "move {server} below {source}",
+    change_pb2.CHANGE_KIND_MOVE_UP: "move {server} below {source}",
+    change_pb2.CHANGE_KIND_RELOCATE_REPLICAS: "move the replicas of {server} below {source}",
+    change_pb2.CHANGE_KIND_REGROUP_REPLICAS: "move the other replicas of {server} below {source}",
+    change_pb2.CHANGE_KIND_TAKE_SIBLINGS: "move the siblings of {server} below it",
+    change_pb2.CHANGE_KIND_TAKE_SOURCE: "swap {server} with its source",
+    change_pb2.CHANGE_KIND_MAKE_CO_PRIMARY: "make {server} a co-primary",
+    change_pb2.CHANGE_KIND_DETACH: "detach {server} from its source",
+    change_pb2.CHANGE_KIND_REATTACH: "attach {server} to its source again",
+    change_pb2.CHANGE_KIND_RESTART_REPLICATION: "restart replication on {server}",
+    change_pb2.CHANGE_KIND_START_REPLICATION: "start replication on {server}",
+    change_pb2.CHANGE_KIND_STOP_REPLICATION: "stop replication on {server}",
+    change_pb2.CHANGE_KIND_RESET_REPLICA: "remove the replication channel of {server}",
+    change_pb2.CHANGE_KIND_SKIP_TRANSACTION: "skip the failed transaction on {server}",
+    change_pb2.CHANGE_KIND_INJECT_EMPTY: "inject the errant transactions of {server} as empty ones on the primary",
+    change_pb2.CHANGE_KIND_ENABLE_CLUSTER_GTID: "enable GTIDs in the cluster of {server}",
+    change_pb2.CHANGE_KIND_CONFIGURE_SERVERS: "configure the servers in the cluster of {server}",
+}
+"""Other changes are named by the purpose of their last step, which has their direction or their amount."""
 _OF_LATER_RELEASE: Final = _Words("recovery", "{failed} -> {successor}", "{failed} -> {successor}")
 _COMPARISONS: Final = (
     pb.RECOVERY_KIND_FENCE,
@@ -177,10 +197,10 @@ def format_outage(outage: timedelta) -> str:
 
 def summarize_change(change: pb.TopologyChange) -> str:
     """Return a short description of the request."""
-    kinds = change_pb2.ChangeKind
-    name = kinds.Name(change.kind) if change.kind in kinds.values() else str(change.kind)
-    below = f" below {change.source}" if change.source not in ("", change.instance) else ""
-    return f"{name.removeprefix('CHANGE_KIND_').lower().replace('_', '-')} {change.instance or '-'}{below}"
+    server = change.instance or "-"
+    if change.kind in CHANGES:
+        return CHANGES[change.kind].format(server=server, source=change.source or "another server")
+    return f"change {server}: {change.steps[-1].purpose}" if change.steps else f"change {server}"
 
 
 def _conclude(recovery: pb.Recovery) -> str:

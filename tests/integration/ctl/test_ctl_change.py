@@ -182,7 +182,7 @@ async def test_plan_shows_statements_what_undoes_them_and_who_is_left_out(capsys
         common = ["--plan", "--full", "--nodes", str(node.node)]
         assert await asyncio.to_thread(run, ["server", "relocate", "a", "--below", "b", *common]) == 0
         assert capsys.readouterr().out.splitlines() == [
-            "relocate a:3306 below b:3306: planned  (nothing was changed)",
+            "move a:3306 below b:3306: planned  (nothing was changed)",
             "steps",
             "   1 a:3306  follow b instead of p",
             "       STOP REPLICA;",

@@ -17,6 +17,7 @@ from google.protobuf.duration_pb2 import Duration
 from playwright.async_api import Browser, Page, expect
 from primacy.consensus.v1 import journal_pb2, primary_pb2, registry_pb2
 from primacy.consensus.v1.audit_pb2 import AuditRecord, ListAuditRecordsResponse
+from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, report_pb2, topology_pb2
 from primacy.topology.v1.topology_pb2 import THREAD_STATE_OFF
 
@@ -27,13 +28,13 @@ from lab.ports import ports_in_a_row
 from services.analysis.core.checks.outages import discovery_of
 from services.gateway.rpc import Method, public_methods
 from services.recovery.core.model import advised
-from services.shared.advice.advice import Advice, Request
+from services.shared.advice.advice import Advice, Request, by_hand
 from services.shared.mapping import time_to_proto
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Durability, Mode
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
-from tests.support.console import close
+from tests.support.console import close, photograph
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -211,7 +212,7 @@ async def test_findings_that_were_held_back_are_shown(page: Page) -> None:
     async with _serving(node, page) as port:
         await page.goto(f"http://127.0.0.1:{port}/#/recoveries")
         line = page.locator(".line li")
-        await expect(line).to_contain_text("Held back: dead-primary, shop-1:3306")
+        await expect(line).to_contain_text("Held back: recovery of shop-1:3306 (dead primary)")
         await expect(line).to_contain_text("too many recoveries in a short time")
         await expect(page.locator("main")).to_contain_text("the leading node started then")
 
@@ -620,6 +621,131 @@ async def test_cards_show_the_port_whatever_their_room(page: Page, width: int) -
             return name.lastChild.data?.endsWith(':3306') && end <= edge + 1;
         })"""
         assert await page.locator(".card .long").evaluate_all(ends_inside) == [True, True]
+
+
+async def test_unknown_recovery_is_not_asked_for_with_each_drawing(page: Page) -> None:
+    node, asked = ScriptedNode(cluster_named("shop", 1)), []
+    node.answers["GetRecovery"] = lambda request: asked.append(request) or recovery_pb2.GetRecoveryResponse()
+    await page.clock.set_fixed_time(datetime.now(UTC))
+    async with _serving(node, page) as port:
+        async with page.expect_response("**/GetRecovery"):
+            await page.goto(f"http://127.0.0.1:{port}/#/recovery/zzz")
+        await page.evaluate(
+            """async () => {
+                const [{ update }, { call }] = [await import('/console/updates.js'), await import('/console/api.js')];
+                for (let count = 0; count < 5; count += 1) {
+                    update();
+                    await new Promise(requestAnimationFrame);
+                    await call('GroupService/GetStatus');
+                }
+            }"""
+        )
+        assert len(asked) == 1
+
+
+@pytest.mark.parametrize(("is_confirmed", "words"), [(False, "was not sent"), (True, "may have started")])
+async def test_page_that_moves_to_another_node_tells_what_became_of_its_dialog(
+    page: Page, is_confirmed: bool, words: str
+) -> None:
+    nodes = [ScriptedNode(cluster_named("shop", 2)) for _ in range(2)]
+    _with_downtime_action(nodes[0])
+    here, other = (f"127.0.0.1:{ports_in_a_row(1)}" for _ in range(2))
+    async with nodes[1].behind_gateway(listen=other):
+        async with nodes[0].behind_gateway(listen=here, peers=(other,)):
+            await page.goto(f"http://{here}/#/cluster/shop")
+            await page.get_by_role("button", name="Downtime …").click()
+            await page.get_by_label("Reason").fill("new disks")
+            if is_confirmed:
+                await page.route("**/BeginDowntime", lambda route: route.abort())
+                await page.keyboard.press("Enter")
+                await expect(page.get_by_role("alert")).to_be_visible()
+        await expect(page.locator(".notices")).to_contain_text(f"has moved to another node. Your request {words}")
+        assert page.url == f"http://{other}/#/cluster/shop"
+        await page.get_by_role("button", name="Dismiss").click()
+        await expect(page.locator(".notices")).not_to_contain_text("has moved")
+        await page.goto("about:blank")
+
+
+async def test_url_in_a_reason_fits_a_phone_on_every_page(page: Page) -> None:
+    fleet = _, replica = cluster_named("shop", 1)
+    reason = f"see https://tickets.example.net/browse/{'DBA1234' * 12}"
+    written, now = {"owner": "ann", "reason": reason, "write_time": {"seconds": 1}}, time_to_proto(datetime.now(UTC))
+    replica.downtime.MergeFrom(type(replica.downtime)(owner="ann", reason=reason))
+    node, off = ScriptedNode(fleet), registry_pb2.Setting(name="recoveries", value="off", written=written)
+    recovery = recovery_pb2.Recovery(
+        state="STATE_CANCELLED", error=reason, description=reason, options={"reason": reason}, start_time=now
+    )
+    recovery.steps.add(number=1, state="STATE_FAILED", error=reason)
+    attempt = recovery_pb2.Attempt(what="StartRebuild", by="ann", reason=reason, begin_time=now, end_time=now)
+    attempt.instance = replica.endpoint
+    node.answers["ListSettings"] = lambda _: registry_pb2.ListSettingsResponse(settings=[off])
+    node.first["WatchRegistry"] = lambda: registry_pb2.WatchRegistryResponse(changed=[{"setting": off}], complete=True)
+    node.answers["GetRecovery"] = lambda _: recovery_pb2.GetRecoveryResponse(recovery=recovery)
+    node.answers["ListAttempts"] = lambda _: recovery_pb2.ListAttemptsResponse(attempts=[attempt])
+    texts = {
+        "group": "Automatic recoveries are off",
+        "recovery/1": "Step by step",
+        "recoveries": "Refused: rebuild of shop-2:3306",
+        f"cluster/shop/{replica.endpoint}": "in downtime",
+    }
+    await page.set_viewport_size({"width": 375, "height": 700})
+    async with _serving(node, page) as port:
+        for view, text in texts.items():
+            await page.goto(f"http://127.0.0.1:{port}/#/{view}")
+            await expect(page.locator("main")).to_contain_text(text)
+            await expect(page.locator("main")).to_contain_text(reason)
+            await expect(page.locator(".notices")).to_contain_text(reason)
+            await photograph(page, f"phone-{view.partition('/')[0]}")
+            assert await page.evaluate("document.documentElement.scrollWidth") == 375, view
+
+
+async def test_dead_server_is_not_shown_as_running_and_zero_as_never(page: Page) -> None:
+    fleet = _, dead, alive = cluster_named("shop", 2)
+    dead.uptime.seconds = alive.uptime.seconds = 540
+    dead.reading.last_check_valid, dead.reading.error = False, "connection refused"
+    node = ScriptedNode(fleet)
+    node.answers["GetInstance"] = lambda request: discovery_pb2.GetInstanceResponse(
+        instance=node.instances[key_from_proto(request.instance).host]
+    )
+    policy = {"fleet": True, "degrade_after": {}, "verify_interval": {}, "rescue_timeout": {}}
+    node.answers["ListPolicies"] = lambda _: registry_pb2.ListPoliciesResponse(policies=[policy])
+    async with _serving(node, page) as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop/{alive.endpoint}")
+        await expect(page.locator(".panel")).to_contain_text("Running for9 min")
+        await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop/{dead.endpoint}")
+        await expect(page.locator(".panel")).to_contain_text("Problemconnection refused")
+        await expect(page.locator(".panel dt")).to_have_text(
+            ["Version", "Data centre", "Problem", "Source", "Server UUID"]
+        )
+        await page.goto(f"http://127.0.0.1:{port}/#/group")
+        values = page.get_by_label("Policies").locator("td p")
+        await expect(values).to_have_count(3)
+        expected = {"degrade after: never", "verify interval: never", "rescue timeout: 0 s"}
+        assert set(await values.all_text_contents()) == expected
+
+
+async def test_search_selects_clusters_by_whole_labels(page: Page) -> None:
+    labels = {"shop": {"team": "pay", "tier": "1"}, "mall": {"team": "payments"}, "blog": {}}
+    primaries = {name: cluster_named(name, 0)[0] for name in labels}
+    node = ScriptedNode(primaries.values())
+    clusters = [{"cluster_id": primaries[name].cluster_id, "name": name, "labels": labels[name]} for name in labels]
+    node.first["WatchHealth"] = lambda: health_pb2.WatchHealthResponse(changed=clusters)
+    found = {"team=pay": ["shop"], "team=": ["mall", "shop"], "TEAM=Payments": ["mall"], "team= tier=1": ["shop"]}
+    async with _serving(node, page) as port:
+        await page.goto(f"http://127.0.0.1:{port}/")
+        for text, names in {"": ["blog", "mall", "shop"], **found, "team=none": []}.items():
+            await page.get_by_role("searchbox").fill(text)
+            await expect(page.locator(".cluster-row .name"), text).to_have_text(names)
+
+
+async def test_button_that_accepts_a_loss_is_in_sight_when_the_first_advice_is_work_by_hand(page: Page) -> None:
+    fleet = cluster_named("shop", 1)
+    node, accepting = ScriptedNode(fleet), advised.accepting_loss(advised.failover(_REPLICA))
+    async with _serving(node, page) as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
+        await expect(page.locator(".card.good")).to_have_count(2)
+        node.find(fleet[0], "writes FAIL.", by_hand("start shop-1") | Advice.of(accepting))
+        await expect(page.get_by_role("button", name="Fail over and accept the loss")).to_be_visible()
 
 
 def _succeeding(method: Method) -> Callable[[Any], Any]:

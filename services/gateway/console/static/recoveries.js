@@ -7,7 +7,7 @@ import { h } from './dom.js';
 import { all, asWords, clusterId, finalAttempts, fleet, get, isRoutine, sentence, shorten, summary } from './fleet.js';
 import { problem } from './health.js';
 import { candidates, recordedLoss, stepList } from './plan.js';
-import { ago, dayText, duration, facts, href, mark, notFound, plural, prose, span, timeText, unbroken, unknownCluster } from './show.js';
+import { ago, dayText, duration, facts, href, mark, notFound, prose, span, timeText, unbroken, unknownCluster } from './show.js';
 import { answerTo, update } from './updates.js';
 
 const STEP = 100;
@@ -39,13 +39,11 @@ export function recoveryLine([id, recovery], ofCluster = false) {
       { href: href('recovery', id) },
       h('time', null, ofCluster ? ago(recovery.start) : timeText(recovery.start)),
       mark(state, word),
-      h('span', { class: 'what' }, h('b', null, unbroken(sentence(recovery))), h('span', { class: 'quiet' }, [!ofCluster && clusterName(recovery), recovery.by && recovery.by !== 'automatic' && `by ${recovery.by}`, state !== 'good' && word, recovery.attempts > 1 && `${recovery.attempts} attempts`].filter(Boolean).join(' · ')), recovery.loss && h('b', { class: 'weak', title: recovery.loss.text }, lossText(recovery.loss))),
+      h('span', { class: 'what' }, h('b', null, unbroken(sentence(recovery))), h('span', { class: 'quiet' }, [!ofCluster && clusterName(recovery), recovery.by && recovery.by !== 'automatic' && `by ${recovery.by}`, state !== 'good' && word, recovery.attempts > 1 && `${recovery.attempts} attempts`].filter(Boolean).join(' · ')), recovery.loss && h('b', { class: 'weak', title: recovery.loss.text }, recovery.loss.title)),
       h('span', { class: 'took' }, took(recovery)),
     ),
   );
 }
-
-const lossText = ({ count }) => (count ? `Loss: up to ${plural(count, 'transaction')}` : 'Transactions may be lost');
 
 function took({ outageText, outageOpen, start, end }) {
   if (outageOpen) return 'writes not confirmed';
@@ -98,6 +96,8 @@ function attempts() {
 function attemptLine({ cluster, instance, what, by, reason, beginTime, endTime }) {
   const isRequest = by !== 'automatic';
   const name = instance || (get('cluster', cluster)?.alias ?? cluster);
+  // `what` is a method such as `StartRebuild`, or the code of a finding such as `dead-primary`.
+  const title = isRequest ? `Refused: ${what.replace(/^Start/, '').toLowerCase()} of ${name}` : `Held back: recovery of ${name} (${what.replaceAll('-', ' ')})`;
   return h(
     'li',
     { key: beginTime + what + name },
@@ -106,7 +106,7 @@ function attemptLine({ cluster, instance, what, by, reason, beginTime, endTime }
       { href: href('cluster', cluster) },
       h('time', null, timeText(Date.parse(beginTime))),
       mark('paused', isRequest ? 'refused' : 'held back'),
-      h('span', { class: 'what' }, h('b', null, prose(`${isRequest ? 'Refused' : 'Held back'}: ${what}, ${name}`)), h('span', { class: 'quiet' }, prose(reason), isRequest && ` · by ${by}`)),
+      h('span', { class: 'what' }, h('b', null, prose(title)), h('span', { class: 'quiet' }, prose(reason), isRequest && ` · by ${by}`)),
       h('span', { class: 'took' }, isRequest ? '' : `for ${span(Date.parse(endTime) - Date.parse(beginTime))}`),
     ),
   );
@@ -149,7 +149,7 @@ export function recoveryView(name) {
   if (!name || clusterId(name)) return recoveriesView(name);
   const row = get('recovery', name) ?? all('recovery').find(([id]) => id.startsWith(name.toLowerCase()))?.[1];
   // The feed has a new row with each change, but the recovery service may get that change a moment later.
-  const version = JSON.stringify(row) + Math.floor(Date.now() / (row?.state === 'running' ? 500 : 3_000));
+  const version = `${JSON.stringify(row)} ${Math.floor(Date.now() / (row?.state === 'running' ? 500 : 3_000))}`;
   const { value, error } = answerTo(`recovery ${name}`, version, () => call('RecoveryService/GetRecovery', { recovery_id: name }));
   const recovery = value?.recovery;
   if (error) return notFound([400, 404].includes(error.status) && !row ? `There is no recovery ${name}.` : `The recovery cannot be shown: ${error.message}.`);

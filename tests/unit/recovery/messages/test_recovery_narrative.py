@@ -90,7 +90,13 @@ def test_an_outage_has_one_duration(seconds, words):
         (THREE_LOST, "up to 3 transactions,", 3, 0),
         (Loss(LossState.BOUNDED, "0-1-7-7"), "up to 1 transaction,", 1, 0),
         (Loss(LossState.BOUNDED, abbreviated(f"{UUID}:1:3:5:7", 40)), "some transactions,", 0, 1),
-        (Loss(LossState.UNKNOWN, f"{UUID}:7", "it was not read"), "not known: it was not read", 0, 1),
+        (
+            Loss(LossState.UNKNOWN, f"{UUID}:7", "it was not read"),
+            f"1 transaction ({UUID}:7), and possibly more: it was not read",
+            0,
+            1,
+        ),
+        (Loss(LossState.UNKNOWN, "", "it was not read"), "not known: it was not read", 0, 1),
         (Loss(LossState.PROVEN_NONE), "none", 0, 0),
     ],
 )
@@ -162,3 +168,17 @@ def test_the_basic_view_has_the_whole_narrative_and_the_journal_none():
 @pytest.mark.parametrize("kind", RecoveryKind)
 def test_each_kind_has_words(kind):
     assert not Screens(kind=kind).api.narrative.summary.startswith("db1")
+
+
+def test_loss_without_a_bound_keeps_the_transactions_that_are_known():
+    shown = Screens(loss=Loss(LossState.UNKNOWN, f"{UUID}:1-274", "it waited for no replica"))
+
+    assert shown.api.narrative.loss.startswith("274 transactions")
+    assert shown.row["loss"]["title"] == "Loss: 274 transactions, and possibly more"
+    assert "loss 274 or more" in shown.list
+
+
+def test_transactions_that_a_rebuild_finds_are_not_called_lost():
+    shown = Screens(kind=RecoveryKind.REBUILD, epoch=0, loss=Loss(LossState.BOUNDED, f"{UUID}:7"))
+
+    assert shown.row["loss"]["title"] == "Found 1 transaction that the primary lacks"

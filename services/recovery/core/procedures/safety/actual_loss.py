@@ -55,16 +55,17 @@ def measure_actual_loss(
     assert former is not None
     assert primary is not None
     extra_gtids = comparison.transactions if isinstance(comparison, Has) else NO_GTIDS
+    # The texts name the server and not its role: a rebuild also compares replicas that never were the primary.
     if fence.still_written:
-        state, proof = LossState.UNKNOWN, "some accounts can still write to the former primary"
+        state, proof = LossState.UNKNOWN, f"some accounts can still write to {former.key}"
     elif former.settings is not None and not former.flushes_each_commit:
-        state, proof = LossState.UNKNOWN, "the former primary does not flush each commit, and may have lost some"
+        state, proof = LossState.UNKNOWN, f"{former.key} does not flush each commit, and may have lost some"
     elif former.allows_anonymous:
         state, proof = LossState.UNKNOWN, ANONYMOUS
     elif extra_gtids:
-        state, proof = LossState.BOUNDED, "the current primary lacks these transactions of the former one"
+        state, proof = LossState.BOUNDED, f"the primary {primary.key} lacks these transactions of {former.key}"
     else:
-        state, proof = LossState.PROVEN_NONE, "the current primary has all transactions of the former one"
+        state, proof = LossState.PROVEN_NONE, f"the primary {primary.key} has all transactions of {former.key}"
     # An earlier classification saw more than this fence, such as commits that still waited. Keep it if it proves all
     # extra transactions unacknowledged, or covers exactly these. Otherwise classify again.
     extra = recovery.extra
