@@ -46,8 +46,10 @@ const RISKY = ['Discover', 'DeleteServerKey'];
 
 function button(request) {
   const name = request.method.split('/')[1];
-  const label = LABELS[name]?.(JSON.parse(request.body));
-  if (!label || !mayCall(request)) return null;
+  const body = JSON.parse(request.body);
+  const effect = LABELS[name]?.(body);
+  if (!effect || !mayCall(request)) return null;
+  const label = body.accept_loss ? `${effect} and accept the loss` : effect;
   const open = () => openDialog({ label, request, isRisky: RISKY.includes(name) });
   return h('button', { type: 'button', class: request.givesUp ? 'advised gives-up' : 'advised', title: `primacy ${request.command}`, onclick: open }, shorten(label));
 }

@@ -24,11 +24,18 @@ export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
 export const forgetToken = () => sessionStorage.removeItem(TOKEN);
 export const keepToken = (token) => sessionStorage.setItem(TOKEN, token);
 
-/** The address of the same view at another gateway, which needs the same token. */
-export function sameViewAt(url) {
+/** Return the address of the same view at another gateway, which needs the same token. See `takeMove` for `dialog`. */
+export function sameViewAt(url, dialog) {
   const token = sessionStorage.getItem(TOKEN);
   const view = location.hash.slice(1);
-  return `${url}/#${token ? `token=${encodeURIComponent(token)}&` : ''}${view}`;
+  return `${url}/#${token ? `token=${encodeURIComponent(token)}&` : ''}${dialog ? `dialog=${dialog}&` : ''}${view}`;
+}
+
+/** Take the state of the dialog that was open at the former gateway out of the address: `unsent`, `sent` or undefined. */
+export function takeMove() {
+  const [, dialog, view] = /^#dialog=(unsent|sent)&(.*)$/.exec(location.hash) ?? [];
+  if (dialog) history.replaceState(null, '', `#${view}`);
+  return dialog;
 }
 
 async function send(path, options) {

@@ -26,8 +26,8 @@ function show(wanted) {
 export function auditView(name) {
   const id = clusterId(name);
   if (name && !id) return unknownCluster(name);
-  const version = JSON.stringify(search) + Math.floor(Date.now() / REFRESH_MS);
-  const { value, error } = answerTo('audit', version, () => call('AuditService/ListAuditRecords', { ...search, page_size: PAGE_SIZE }));
+  const request = { ...search, text: search.text || (id ? summary(id).alias : ''), page_size: PAGE_SIZE };
+  const { value, error } = answerTo('audit', `${JSON.stringify(request)} ${Math.floor(Date.now() / REFRESH_MS)}`, () => call('AuditService/ListAuditRecords', request));
   const shown = (value?.records ?? []).filter((record) => !id || clusterOf(record) === id);
   const days = Map.groupBy(shown, ({ startTime }) => dayText(Date.parse(startTime)));
   return [

@@ -371,7 +371,7 @@ function panel(id, name, servers) {
     h('h2', null, name),
     h('div', { class: 'menu' }, actionControls({ instance: name }, name)),
     facts(...absencesOf(name).map((absence) => [capitalised(absence.kind), h('span', { class: 'typed' }, absenceText(absence))])),
-    value?.instance && factsOf(value.instance),
+    value?.instance && factsOf(value.instance, Boolean(servers.get(name).down)),
     events?.length > 0 && [
       h('h3', null, 'History'),
       h('ul', { class: 'history' }, events.map((each, index) => h('li', { key: index }, h('time', null, ago(Date.parse(each.eventTime))), ' ', each.text || asWords(each.kind.replace('HISTORY_KIND_', '').toLowerCase())))),
@@ -379,26 +379,28 @@ function panel(id, name, servers) {
   );
 }
 
-function factsOf(instance) {
+/** Return what was last read of a server. Of one that is down, nothing that is only true while it runs. */
+function factsOf(instance, isDown) {
   const { settings = {}, semiSync = {}, reading = {}, channels = [] } = instance;
+  const whileRunning = (...rows) => (isDown ? [] : rows);
   return facts(
     ['Version', [instance.version, instance.versionComment].filter(Boolean).join(' · ')],
     ['Data centre', [instance.dataCenter, instance.region, instance.environment].filter(Boolean).join(' · ')],
-    ['Running for', instance.uptime && span(duration(instance.uptime))],
     ['Last read', reading.lastSeenTime && ago(Date.parse(reading.lastSeenTime))],
     ['Problem', reading.error],
-    ['Read-only', instance.superReadOnly ? 'for every account' : instance.readOnly ? 'yes' : 'no'],
+    ...whileRunning(['Running for', instance.uptime && span(duration(instance.uptime))], ['Read-only', instance.superReadOnly ? 'for every account' : instance.readOnly ? 'yes' : 'no']),
     ...channels.flatMap((channel) => [
       ['Source', channel.source],
-      ['Receiver, applier', [channel.ioState, channel.sqlState].map((each) => (each ?? 'unknown').replace('THREAD_STATE_', '').toLowerCase()).join(', ')],
-      ['Lag', channel.knownLag ? span(duration(channel.knownLag)) : 'unknown'],
+      ...whileRunning(
+        ['Receiver, applier', [channel.ioState, channel.sqlState].map((each) => (each ?? 'unknown').replace('THREAD_STATE_', '').toLowerCase()).join(', ')],
+        ['Lag', channel.knownLag ? span(duration(channel.knownLag)) : 'unknown'],
+      ),
       ['Error', channel.ioError || channel.sqlError],
     ]),
-    ['Semi-sync', semiSync.sourceEnabled && `waits for ${semiSync.waitForReplicaCount ?? '?'} of ${semiSync.clients ?? '?'} replicas`],
+    ...whileRunning(['Semi-sync', semiSync.sourceEnabled && `waits for ${semiSync.waitForReplicaCount ?? '?'} of ${semiSync.clients ?? '?'} replicas`], ['Connections', instance.connectionCount]),
     ['Executed', instance.executedGtidSet && h('code', null, instance.executedGtidSet)],
     ['Errant', instance.errantGtidSet && h('code', null, instance.errantGtidSet)],
     ['Binary log', [settings.binlogRowImage && `${instance.binlogFormat}, ${settings.binlogRowImage}`, instance.binlogPosition?.file].filter(Boolean).join(' · ')],
-    ['Connections', instance.connectionCount],
     ['Tags', instance.tags?.map((tag) => (tag.value ? `${tag.name}=${tag.value}` : tag.name)).join(', ')],
     ['Server UUID', h('code', null, instance.serverUuid)],
   );

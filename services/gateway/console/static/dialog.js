@@ -74,6 +74,12 @@ function discard() {
 
 addEventListener('popstate', discard);
 
+/** Return `sent` if the request of the open dialog may have started, `unsent` if not, and nothing if no result is awaited. */
+export function dialogState() {
+  if (!current || current.phase === 'ended') return undefined;
+  return current.maybeStarted ? 'sent' : 'unsent';
+}
+
 /** Browsers have `randomUUID` only on loopback and with TLS. */
 function uuid() {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
@@ -117,7 +123,7 @@ async function confirm(event) {
   const typed = Object.fromEntries(new FormData(event.target));
   // A repeated request keeps its id, so that it runs once even if only the response was lost.
   if (dialog.input && typed[dialog.input] !== dialog.typed[dialog.input]) dialog.id = uuid();
-  change(dialog, { phase: 'sending', typed, problem: '', isOutdated: false, watching: new AbortController() });
+  change(dialog, { phase: 'sending', maybeStarted: true, typed, problem: '', isOutdated: false, watching: new AbortController() });
   try {
     await run(dialog, buildRequest(dialog));
   } catch (error) {

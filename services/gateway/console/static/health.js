@@ -26,24 +26,30 @@ export const problem = ({ key, state, title, code, since, evidence, advice }) =>
     advice && h('div', { class: 'body quiet' }, advice),
   );
 
-/** Return the headline of a cluster with its main reason, and the one recommended action. Further reasons unfold. */
+const hasRequest = (options) => options.some(({ steps = [] }) => steps.some(({ request }) => request));
+
+/**
+ * Return the headline of a cluster with its main reason, and the one recommended action. Further reasons unfold.
+ *
+ * In an outage whose recommended action is work by hand, the alternatives that have a button are in sight, too.
+ */
 export function story({ now, why = [], action, advice }, state) {
   const all = advice?.options ?? [];
   // As in `primacy status`, the options up to the first one without a condition: only a person knows which one applies.
   const recommendedCount = action ? all.findIndex(({ condition }) => !condition) + 1 || all.length : 0;
-  const options = all.slice(recommendedCount);
+  const [recommended, options] = [all.slice(0, recommendedCount), all.slice(recommendedCount)];
   const [reason, ...furtherReasons] = why;
   return h(
     'article',
     { class: `story-of-cluster ${state}` },
     h('h2', null, prose(capitalised(now))),
     reason && h('p', null, prose(reason)),
-    action && h('div', { class: 'action' }, h('b', null, 'To do'), optionsView(all.slice(0, recommendedCount))),
+    action && h('div', { class: 'action' }, h('b', null, 'To do'), optionsView(recommended)),
     h(
       'div',
       { class: 'more' },
       furtherReasons.length > 0 && h('details', { key: 'reasons' }, h('summary', null, `More details (${furtherReasons.length})`), furtherReasons.map((text) => h('p', null, prose(text)))),
-      options.length > 0 && h('details', { key: 'options' }, h('summary', null, action ? 'Other options' : 'Optional'), optionsView(options)),
+      options.length > 0 && h('details', { key: 'options', open: state === 'critical' && !hasRequest(recommended) && hasRequest(options) }, h('summary', null, action ? 'Other options' : 'Optional'), optionsView(options)),
     ),
   );
 }

@@ -1,9 +1,9 @@
 /** Routes, the frame of the page, and the feed with what happens when it breaks. */
 
-import { call, feed, forgetToken, hasToken, keepToken, sameViewAt, takeToken } from './api.js';
+import { call, feed, forgetToken, hasToken, keepToken, sameViewAt, takeMove, takeToken } from './api.js';
 import { auditView } from './audit.js';
 import { clusterView } from './cluster.js';
-import { actionDialog } from './dialog.js';
+import { actionDialog, dialogState } from './dialog.js';
 import { h, render } from './dom.js';
 import { all, clusterId, fleet, shorten, stateOfVerdict, summary, take, withdrawVerdict } from './fleet.js';
 import { fleetView } from './overview.js';
@@ -19,6 +19,13 @@ const AGAIN_MS = 500;
 const HIDDEN_TITLE_MS = 10_000;
 
 const connection = { heard: Date.now(), broken: null, problem: '', refusal: '' };
+
+const LOST_DIALOGS = {
+  unsent: 'Your request was not sent: open its dialog again.',
+  sent: 'Your request may have started: look for it under Recoveries or Audit before you repeat it.',
+};
+/** The key of `LOST_DIALOGS` that applies, until the user dismisses it. */
+let lostDialog;
 
 const VIEWS = {
   '': fleetView,
@@ -103,13 +110,19 @@ function notices() {
     connection.broken &&
       connection.problem !== 'sign in' &&
       notice('critical', `${fleet.group.node ?? 'This node'} does not respond. What you see is from ${timeText(connection.heard)}.`),
+    lostDialog && notice('critical', `The node of this page stopped responding, so the page has moved to another node. ${LOST_DIALOGS[lostDialog]} `, h('button', { type: 'button', onclick: dismissLostDialog }, 'Dismiss')),
     off && notice('warning', `Automatic recoveries are off, since ${ago(off.since)}${off.by ? ` by ${off.by}` : ''}${off.reason ? `: ${off.reason}` : ''}.`),
     fleet.starting !== null && notice('warning', `Discovery has just started: ${fleet.starting} servers are still to be read.`),
     all('silent').map(([service, problem]) => notice('warning', `The ${service} service of this node does not respond: ${problem}`)),
   ];
 }
 
-const notice = (state, text) => h('p', { key: text.slice(0, 40), class: `notice ${state}` }, text);
+const notice = (state, text, button) => h('p', { key: text.slice(0, 40), class: `notice ${state}` }, text, button);
+
+function dismissLostDialog() {
+  lostDialog = undefined;
+  update();
+}
 
 const signIn = () =>
   h(
@@ -183,7 +196,7 @@ async function listen() {
 async function goOnElsewhere() {
   if (!fleet.peers.length || (await responds(location.origin))) return;
   const found = await Promise.any(fleet.peers.map(async (url) => ((await responds(url)) ? url : Promise.reject()))).catch(() => null);
-  if (found) location.replace(sameViewAt(found));
+  if (found) location.replace(sameViewAt(found, dialogState()));
 }
 
 const responds = (url) =>
@@ -193,6 +206,7 @@ const responds = (url) =>
   );
 
 takeToken();
+lostDialog = takeMove();
 setTheme(localStorage.getItem('primacy-theme'));
 onChange(() => {
   render(document.body, ...page());

@@ -4,12 +4,17 @@ import { duration, enumWords, UNITS } from './show.js';
 
 const METADATA = ['fleet', 'clusterId', 'instance', 'written', 'etag'];
 
+/** The durations that zero switches off. */
+const NEVER_IF_ZERO = ['degradeAfter', 'verifyInterval'];
+
 const camelCase = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
 const words = (name) => name.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
 
 function valueText(name, value) {
   if (typeof value === 'boolean') return value ? 'yes' : 'no';
   if (Array.isArray(value)) return value.join(', ');
+  if (value === '0s') return NEVER_IF_ZERO.includes(name) ? 'never' : '0 s';
+  if (name === 'maxLogSize' && Number(value) === 0) return 'no limit';
   if (/^[\d.]+s$/.test(value)) return exactSpan(duration(value));
   const prefix = `${words(name).replaceAll(' ', '_').toUpperCase()}_`;
   return String(value).startsWith(prefix) ? enumWords(value, prefix).replaceAll(' ', '-') : String(value);

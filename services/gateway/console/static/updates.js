@@ -34,7 +34,7 @@ export function askAgain() {
  */
 export function answerTo(key, version, ask) {
   const known = answers.get(key) ?? { shown: {}, lastAsked: 0, lastAnswered: 0 };
-  if (known.version !== version) {
+  if (!Object.is(known.version, version)) {
     known.version = version;
     answers.delete(key);
     answers.set(key, known);
