@@ -1,7 +1,8 @@
 """All that a user can read: commands, public methods, and pages of the console, each with its arguments.
 
 The lists follow from the command tree, the descriptors and the console's routes. `{cluster}`, `{primary}`, `{replica}`
-and `{recovery}` stand for the largest cluster and what belongs to it. The other names are files.
+and `{recovery}` stand for the largest cluster and what belongs to it. `{incident}` is the ID of an incident.
+The other names are files.
 """
 
 from __future__ import annotations
@@ -69,6 +70,7 @@ _REQUESTS: Final[Mapping[str, Mapping[str, object]]] = {
     },
     **{name: {"cluster": "{cluster}"} for name in ("GetReplicas", "WatchReplicas", "GetStandbys")},
     **{name: {"cluster": "{cluster}"} for name in ("Inspect", "Preflight", "ListActions")},
+    "GetIncident": {"incident_id": "{incident}"},
     "WatchEvents": {"resume_token": "{first_event}"},
     "WatchTopology": {"snapshot_parts": True},
 }

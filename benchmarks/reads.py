@@ -37,7 +37,7 @@ from google.protobuf import json_format
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from playwright.async_api import Browser, Request
 from primacy.consensus.v1 import primary_pb2
-from primacy.recovery.v1 import event_pb2, event_pb2_grpc
+from primacy.recovery.v1 import event_pb2, event_pb2_grpc, incident_pb2, incident_pb2_grpc
 
 from benchmarks.fleet import ScriptedProcess
 from benchmarks.fleet_file import document_of
@@ -48,7 +48,7 @@ from benchmarks.wire_fleet import PORT, layout
 from lab import Lab
 from lab.browser import chromium
 from lab.eventually import eventually
-from lab.nodes.operator import named_shop
+from lab.nodes.operator import Operator, named_shop
 from lab.nodes.suite import Suite, SuiteNode
 from services.ctl.failure import Exit
 from services.ctl.output import all_pages
@@ -141,7 +141,9 @@ async def running_scene(instances: int) -> AsyncIterator[Scene]:
             Cluster(published[primary].cluster_id, published[primary].alias, primary, replica)
             for primary, replica in (*pairs, (switchover.successor, switchover.instance))
         ]
+        incident_id = await _cause_incident(operator, node)
         names = {
+            "incident": incident_id,
             "recovery": await fill_history(node, switchover.recovery_id, clusters),
             "cluster": clusters[0].name,
             "primary": clusters[0].primary,
@@ -153,6 +155,19 @@ async def running_scene(instances: int) -> AsyncIterator[Scene]:
         await operator.run("node wait", within_s=120)
         progress("the history is full")
         yield Scene(node, count, len(clusters), names | {name: str(file) for name, file in files.items()})
+
+
+async def _cause_incident(operator: Operator, node: SuiteNode) -> str:
+    stub = incident_pb2_grpc.IncidentServiceStub(node.channel(Service.RECOVERY))
+
+    async def list_ids() -> list[str]:
+        response = await stub.ListIncidents(incident_pb2.ListIncidentsRequest())
+        return [incident.incident_id for incident in response.incidents]
+
+    await operator.run("setting set recoveries off --reason benchmark", within_s=120)
+    incident_ids = await eventually(list_ids, within=120)
+    await operator.run("setting set recoveries on --reason benchmark", within_s=120)
+    return incident_ids[0]
 
 
 async def time_command(scene: Scene, line: str, *, is_configured: bool = False) -> Figures:

@@ -21,6 +21,7 @@ from primacy.recovery.v1 import (
     event_pb2_grpc,
     fleet_pb2_grpc,
     health_pb2_grpc,
+    incident_pb2_grpc,
     node_report_pb2_grpc,
     notification_pb2_grpc,
     planned_work_pb2_grpc,
@@ -40,6 +41,7 @@ from services.recovery.api.health_server import (
     HealthServicer,
     cluster_list_handler,
 )
+from services.recovery.api.incident_server import INCIDENT_SERVICE_NAME, IncidentServicer
 from services.recovery.api.planned_work_server import PLANNED_WORK_SERVICE_NAME, PlannedWorkServicer
 from services.recovery.api.proxysql_preview import preview
 from services.recovery.api.recovery_server import (
@@ -68,6 +70,7 @@ from services.recovery.clients.discovery import DiscoveryClient
 from services.recovery.clients.export_copies import ExportCopies
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.gateway import Gateway, Haproxies
+from services.recovery.clients.incidents import StoredIncidents
 from services.recovery.clients.lease_holder import LeaseHolder, Presence
 from services.recovery.clients.nodes import GroupWatch, Logins
 from services.recovery.clients.routers import RouterChecks
@@ -87,6 +90,7 @@ from services.recovery.controller.state import NodeState
 from services.recovery.core.model.hooks import Hooks
 from services.recovery.core.rules.decision.earlier_recoveries import cooldown_of
 from services.recovery.health.events import EventLog
+from services.recovery.health.incidents.keeper import IncidentKeeper
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.integrations.health_metrics import add_health_gauges
 from services.recovery.integrations.hooks.caller import HookCaller
@@ -152,6 +156,7 @@ _SERVICES: Final = (
     HEALTH_SERVICE_NAME,
     REPORT_SERVICE_NAME,
     EVENT_SERVICE_NAME,
+    INCIDENT_SERVICE_NAME,
 )
 
 
@@ -267,10 +272,10 @@ class _Parts:
 
     def _make_reporter(self, channels: _Channels) -> None:
         settings, ports, state, telemetry = self.settings, self.ports, self.state, self.ports.telemetry
-        sent = AuditedMessages(channels.consensus, ports.add_audit_record, settings.node)
+        self.audit = sent = AuditedMessages(channels.consensus, ports.add_audit_record, settings.node)
         links = settings.link_url, settings.trace_url
         self.notifier = Notifier(ports.targets, links, sent, lambda: state.leadership.local, labels_of=self._labels_of)
-        reporter = Reporter(settings.node, state, self.policies, telemetry.meter, telemetry.tracing, self.notifier)
+        reporter = Reporter(settings.node, state, telemetry.meter, telemetry.tracing)
         state.on_begin, state.on_end = reporter.began, reporter.ended
 
     def _labels_of(self, name: str) -> dict[str, str]:
@@ -370,6 +375,7 @@ class _Parts:
         self.hook_checks = RebuildHookChecks(self.node)
         recorder = load_recorder(ports.observations_file) if ports.observations_file else None
         self.health = HealthMonitor(self.app, self.group.view, utc_now, self.hook_checks.failures, recorder)
+        self.incidents = IncidentKeeper(state, self.health, StoredIncidents(channels.consensus))
         self.events = EventLog(state, self.health.clusters, lambda: self.health.fleet, lambda: self.feeds.has_quorum)
         add_health_gauges(meter, state, lambda: self.health.fleet, self.health.clusters.values)
         make_gauges(meter, lambda: self.stores.right, lambda: state.open_count, lambda: len(self.app.known_blocked))
@@ -414,16 +420,14 @@ class _Parts:
     def _list_events(self) -> Iterable[Notification]:
         return current_events(
             [record.recovery for record in self.state.records.values()],
-            self.app.known_blocked,
-            self.state.findings,
-            self.health.fleet,
-            self.health.clusters.values(),
+            self.incidents.current.values() if self.incidents.leads else (),
             lambda cluster_id: cooldown_of(self.policies.policy(cluster_id)),
             utc_now(),
         )
 
-    def _find_lost_quorum(self) -> Notification | None:
-        return of_lost_quorum(self.health.fleet, utc_now()) if self.group.view().reports_lost_quorum else None
+    def _find_lost_quorum(self) -> Iterable[Notification]:
+        is_sender = self.group.view().reports_lost_quorum
+        return of_lost_quorum(self.incidents.current.values(), utc_now(), is_sender=is_sender)
 
     def add_servicers(self, server: grpc.aio.Server) -> None:
         work = PlannedWorkServicer(self.planned_work, self.verifier, self.monitoring.read_schemas, self.health)
@@ -448,9 +452,11 @@ class _Parts:
         replica_pb2_grpc.add_ReplicaServiceServicer_to_server(ReplicaServicer(self.state, self.policies), server)
         node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(reports, server)
         notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server)
-        periods = ReportServicer(self.state, self.health, self.group.peer_channels)
+        periods = ReportServicer(self.state, self.health, self.incidents, self.group.peer_channels)
         report_pb2_grpc.add_ReportServiceServicer_to_server(periods, server)
         node_report_pb2_grpc.add_ObservationServiceServicer_to_server(periods, server)
+        incidents = IncidentServicer(self.state, self.incidents, self.audit.read_records)
+        incident_pb2_grpc.add_IncidentServiceServicer_to_server(incidents, server)
 
     async def run(self) -> None:
         ports, node, app, notifier = self.ports, self.node, self.app, self.notifier
@@ -478,6 +484,7 @@ class _Parts:
                 apart(self.planned_work.finish_drains),
                 apart(self.verifier.run),
                 apart(self.events.run),
+                apart(self.incidents.run),
                 apart(self.hook_checks.run),
                 *([apart(partial(ports.keep_claims, node, self.keys, self._take_note))] if ports.keep_claims else ()),
                 *([apart(partial(watch, node, self.keys, app.note_stall))] if (watch := ports.watch_commits) else ()),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import ssl
 from contextlib import closing
 from dataclasses import replace
@@ -31,10 +32,15 @@ LOSS = Notification(
 
 def status_for(head: str, alert: dict) -> int:
     if head.startswith("post /v2/enqueue "):  # PagerDuty's Events API v2.
+        if alert["event_action"] == "resolve":
+            return 202 if alert["routing_key"] == KEY and alert["dedup_key"] else 400
         return 202 if alert["routing_key"] == KEY and len(alert["payload"]["summary"]) <= 1024 else 400
-    assert head.startswith("post /v2/alerts ")  # Opsgenie's Alert API.
+    assert head.startswith("post /v2/alerts")  # Opsgenie's Alert API.
     if f"authorization: geniekey {KEY}\r\n" not in head:
         return 401
+    if closed := re.match(r"post /v2/alerts/([^/]+)/close\?identifiertype=alias ", head):
+        alert["closed"] = closed[1]
+        return 202
     return 202 if len(alert["message"]) <= 130 and len(alert["description"]) <= 15_000 else 422
 
 
@@ -97,3 +103,21 @@ async def test_test_message_has_the_urgency_and_the_size_of_a_real_one(alerts):
 async def test_message_about_a_requested_recovery_reaches_opsgenie(alerts):
     assert await send_now(OPSGENIE, Notification(Severity.INFO, "shop", "shop: db2 is the primary", ("Done.",))) == ""
     assert [alert["message"] for alert in alerts] == ["shop: db2 is the primary"]
+
+
+PAGE = Notification(Severity.CRITICAL, "shop", "shop: Writes FAIL", (TO_DO,), incident_id="inc-1")
+
+
+async def test_pagerduty_resolves_the_alert_that_the_incident_has_triggered(alerts):
+    for page in (PAGE, replace(PAGE, resolves=True)):
+        assert await send_now(PAGERDUTY, page) == ""
+    assert [(alert["event_action"], alert["dedup_key"]) for alert in alerts] == [
+        ("trigger", "inc-1"),
+        ("resolve", "inc-1"),
+    ]
+
+
+async def test_opsgenie_closes_the_alert_that_the_incident_has_opened(alerts):
+    for page in (PAGE, replace(PAGE, resolves=True)):
+        assert await send_now(OPSGENIE, page) == ""
+    assert [(alert.get("alias"), alert.get("closed")) for alert in alerts] == [("inc-1", None), (None, "inc-1")]

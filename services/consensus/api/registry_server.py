@@ -40,6 +40,7 @@ from services.consensus.api.registry_requests import (
 from services.consensus.app import ConsensusApp
 from services.consensus.core.errors import IndexNotApplied
 from services.consensus.core.state.commands import RegistryCommand
+from services.consensus.core.state.incidents import INCIDENT
 from services.consensus.core.state.registry import POLICY, TRUST_KINDS, Item, ItemKey, Registry
 from services.consensus.member_loop import MemberLoop
 from services.shared.narration.impact import require_confirmed
@@ -127,7 +128,7 @@ class RegistryCursor:
         self._registry, self._revision = registry, registry.revision
         changed, removed = [], []
         for key in touched:
-            if key[0] in TRUST_KINDS:
+            if key[0] in TRUST_KINDS or key[0] == INCIDENT:
                 continue
             before, now = self._items.get(key), registry.get(*key)
             if now is None and before is not None:

@@ -17,11 +17,13 @@ from services.consensus.api.registry_server import RegistryServicer, read_regist
 from services.consensus.app import ConsensusApp
 from services.consensus.core.errors import ItemUnknown, KeyRefused
 from services.consensus.core.state.clusters import StoredCluster
-from services.consensus.core.state.commands import Origin
+from services.consensus.core.state.commands import IncidentWrite, Origin, StoreIncidents
 from services.consensus.core.state.directory import PublishedPrimary
+from services.consensus.core.state.incidents import INCIDENT, list_stored_after
 from services.consensus.core.state.registry import Item, Registry
 from services.consensus.core.state.trust import key_refusal, revocations_of
 from services.consensus.member_trust import MemberTrust
+from services.shared.runtime.errors import NoLeader
 from services.shared.runtime.rpc.requests import uuid_from_request
 from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.system import new_uuid
@@ -115,6 +117,19 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
     async def AddAuditRecords(self, request: pb.AddAuditRecordsRequest, context: Any) -> pb.AddAuditRecordsResponse:
         await self._audit.add(request.records)
         return pb.AddAuditRecordsResponse()
+
+    async def StoreIncidents(self, request: pb.StoreIncidentsRequest, context: Any) -> pb.StoreIncidentsResponse:
+        writes = (IncidentWrite(incident.incident_id, incident.open, incident.data) for incident in request.incidents)
+        if await self._app.ask(int, StoreIncidents(term=request.term, incidents=tuple(writes))) != request.term:
+            raise NoLeader
+        return pb.StoreIncidentsResponse()
+
+    async def ReadIncidents(self, request: pb.ReadIncidentsRequest, context: Any) -> pb.ReadIncidentsResponse:
+        registry = await read_registry(self._app, linearizable=request.linearizable)
+        if not (items := list_stored_after(registry, request.after_index)):
+            return pb.ReadIncidentsResponse(incident_ids=[item.key for item in registry.all(INCIDENT)])
+        incidents = [pb.StoredIncident(incident_id=item.key, data=item.data) for item in items]
+        return pb.ReadIncidentsResponse(incidents=incidents, log_index=items[-1].log_index)
 
 
 def _join_token(registry: Registry, digest: str) -> Item:

@@ -79,6 +79,7 @@ ERRORS: Final[ErrorTable] = {
     ExportFailed: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "EXPORT_FAILED"),
     ExportUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "EXPORT_UNKNOWN"),
     errors.EventsExpired: ErrorRule(grpc.StatusCode.OUT_OF_RANGE, "EVENTS_EXPIRED"),
+    errors.IncidentUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "INCIDENT_UNKNOWN"),
     errors.RouterUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "ROUTER_UNKNOWN"),
     errors.NoActionableFinding: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_ACTIONABLE_FINDING"),
     errors.NoPromotionCandidate: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_PROMOTION_CANDIDATE", _refusals),

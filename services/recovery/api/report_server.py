@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import logging
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from functools import partial
@@ -15,9 +16,11 @@ import grpc
 from google.protobuf.message import DecodeError
 from primacy.recovery.v1 import node_report_pb2_grpc, report_pb2_grpc
 from primacy.recovery.v1 import report_pb2 as pb
+from primacy.recovery.v1.incident_pb2 import Incident
 from primacy.recovery.v1.node_report_pb2 import GetObservationsRequest, GetObservationsResponse, Observations
 
 from services.recovery.controller.state import NodeState
+from services.recovery.health.incidents.keeper import IncidentKeeper
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.observations import Recorder
 from services.recovery.health.report import (
@@ -25,7 +28,7 @@ from services.recovery.health.report import (
     Span,
     find_journal_begin,
     report_cluster,
-    with_measured_outages,
+    with_outages,
 )
 from services.shared.mapping import time_to_proto
 from services.shared.registry.labels import LabelSelector
@@ -54,9 +57,13 @@ class ReportServicer(report_pb2_grpc.ReportServiceServicer, node_report_pb2_grpc
     """Any node responds. `peers` returns a channel to each other node by name; None if it is known to be down."""
 
     def __init__(
-        self, state: NodeState, monitor: HealthMonitor, peers: Callable[[], Mapping[str, grpc.aio.Channel | None]]
+        self,
+        state: NodeState,
+        monitor: HealthMonitor,
+        keeper: IncidentKeeper,
+        peers: Callable[[], Mapping[str, grpc.aio.Channel | None]],
     ) -> None:
-        self._state, self._monitor, self._peers = state, monitor, peers
+        self._state, self._monitor, self._keeper, self._peers = state, monitor, keeper, peers
 
     async def GetObservations(self, request: GetObservationsRequest, context: Any) -> GetObservationsResponse:
         return GetObservationsResponse(observations=self._monitor.recorder.read(request.since_ms, wall_clock_ms()))
@@ -87,9 +94,12 @@ class ReportServicer(report_pb2_grpc.ReportServiceServicer, node_report_pb2_grpc
             begin_time
         ) // 1000 > period.begin_ms:
             response.journal_begin_time.FromDatetime(begin_time)
+        incidents = defaultdict[str, list[Incident]](list)
+        for incident in await self._keeper.read_all():
+            incidents[incident.cluster_id].append(incident)
         async for cluster_id in paced(page):
             history = state.history_of(cluster_id)
-            spans = with_measured_outages(records.spans_of(cluster_id), history)
+            spans = with_outages(records.spans_of(cluster_id), incidents[cluster_id], history, utc_now())
             compute = partial(report_cluster, spans, history, period)
             report = await in_thread(compute) if len(history) > _LONG_HISTORY else compute()
             report.cluster_id, report.name = cluster_id, names[cluster_id]

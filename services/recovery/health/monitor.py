@@ -29,7 +29,8 @@ from services.recovery.health.budget import Budget
 from services.recovery.health.dry_runs import DryRuns
 from services.recovery.health.evidence import Evidence
 from services.recovery.health.group import GroupView, restrict_advice_without_quorum
-from services.recovery.health.observations import Recorder, Vantage, classify_cluster
+from services.recovery.health.incidents.status import classify_effect
+from services.recovery.health.observations import Recorder, Vantage, state_of_effect
 from services.recovery.health.readiness import NOT_CHECKED_YET
 from services.recovery.health.replicas import count_transactions_behind
 from services.recovery.health.routers import list_routers
@@ -302,7 +303,9 @@ class HealthMonitor:
             Vantage.BLIND if is_blind else vantage,
             self.clusters,
             changed_ids,
-            lambda cluster_id: classify_cluster(self.clusters[cluster_id], topology.members(cluster_id)),
+            lambda cluster_id: state_of_effect(
+                classify_effect(self.clusters[cluster_id], topology.members(cluster_id))
+            ),
         )
 
     def _must_wait(self) -> bool:

@@ -12,12 +12,10 @@ from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
-from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.recovery.v1.health_pb2 import ClusterHealth, Story
+from google.protobuf.duration_pb2 import Duration
+from primacy.recovery.v1.incident_pb2 import Incident
 from primacy.recovery.v1.node_report_pb2 import Observations, Timeline
-
-from services.recovery.health.verdict import is_without_failover
-from services.shared.topology.instance import Instance
+from primacy.recovery.v1.report_pb2 import ClusterReport
 
 _KEEP_MS: Final = 400 * 24 * 3_600_000
 _MAX_CHANGES: Final = 5_000
@@ -44,23 +42,28 @@ class State(enum.IntFlag):
     UNPROTECTED = 8
 
 
-def classify_cluster(health: ClusterHealth, members: Iterable[Instance]) -> State:
-    """Return the state of a cluster. Accepted and pending problems count, and unknown protection is none."""
-    if health.story.writes in (Story.WRITES_FAIL, Story.WRITES_CLOSED, Story.WRITES_MISROUTED):
-        return State.WITHOUT_WRITES
-    if health.story.writes not in (Story.WRITES_WORK, Story.WRITES_RESUMING, Story.WRITES_UNSAFE):
-        return State.UNKNOWN
-    others = (server for server in members if server.responds and str(server.key) != health.primary)
-    if health.HasField("degrade_time") or not any(server.is_receiving or server.is_group_member for server in others):
-        return State.WRITABLE | State.ONE_COPY | State.UNPROTECTED
-    is_exposed = any(
-        is_without_failover(condition)
-        or (condition.type == Condition.TYPE_DURABLE and condition.status != Condition.STATUS_TRUE)
-        for condition in health.conditions
+_UNPROTECTED: Final = State.WRITABLE | State.UNPROTECTED
+_STATES: Final = {
+    Incident.EFFECT_WRITES_STOP: State.WITHOUT_WRITES,
+    Incident.EFFECT_WRITES_UNSAFE: _UNPROTECTED,
+    Incident.EFFECT_WRITES_UNKNOWN: State.UNKNOWN,
+    Incident.EFFECT_ONE_COPY: _UNPROTECTED | State.ONE_COPY,
+    Incident.EFFECT_NO_FAILOVER: _UNPROTECTED,
+    Incident.EFFECT_NOT_DURABLE: _UNPROTECTED,
+}
+
+
+def state_of_effect(effect: Incident.Effect.ValueType) -> State:
+    return _STATES.get(effect, State.WRITABLE)
+
+
+def list_durations(figures: Incident | ClusterReport) -> tuple[tuple[Duration, State], ...]:
+    """Return the durations of an incident or a report, each with the state that it counts."""
+    return (
+        (figures.without_writes, State.WITHOUT_WRITES),
+        (figures.one_copy, State.ONE_COPY),
+        (figures.unprotected, State.UNPROTECTED),
     )
-    if is_exposed or health.story.writes == Story.WRITES_UNSAFE:
-        return State.WRITABLE | State.UNPROTECTED
-    return State.WRITABLE
 
 
 class Recorder:
@@ -70,6 +73,11 @@ class Recorder:
         self._record = stored or Observations()
         _note(self._record.node, self._record.end_ms, Vantage.BLIND)
         self._is_blind = True
+
+    @property
+    def end_ms(self) -> int:
+        """The time of the last recording; 0 if there was none."""
+        return self._record.end_ms
 
     def record(
         self,

@@ -1,4 +1,4 @@
-"""Computes the report on a period from the records of the nodes and from the journal. Pure.
+"""Computes the report on a period from the incidents, the records of the nodes and the journal. Pure.
 
 Times are Unix milliseconds on the wall clock.
 """
@@ -11,23 +11,23 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
+from primacy.recovery.v1.incident_pb2 import Incident
 from primacy.recovery.v1.node_report_pb2 import Observations, Timeline
 from primacy.recovery.v1.report_pb2 import ClusterReport
 
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.outage import find_outage_start
 from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
 from services.recovery.core.rules.decision.healing import has_lost_nothing
-from services.recovery.health.observations import State, Vantage
+from services.recovery.health.incidents.timeline import SAMPLE_DELAY, find_measured_outage, list_phases
+from services.recovery.health.observations import State, Vantage, list_durations
 from services.recovery.messages.convert import narrative_of
 from services.shared.group.record import MAX_CLOSED
 from services.shared.mapping import milliseconds_to_duration
 from services.shared.runtime.clock import to_wall_us
 
-_SAMPLE_DELAY_MS: Final = 2_000
-"""How much later than the measurement of a recovery a node may notice that an outage has ended."""
+_SAMPLE_DELAY_MS: Final = SAMPLE_DELAY // timedelta(milliseconds=1)
 
 
 class Span(NamedTuple):
@@ -89,20 +89,22 @@ def _list_changes(timeline: Timeline) -> _Changes:
     return tuple(zip(timeline.change_times_ms, timeline.states, strict=True))
 
 
-def with_measured_outages(spans: Sequence[Span], history: Iterable[Recovery]) -> Sequence[Span]:
-    """Return the spans of a period with the outages that recoveries have measured, which are more exact.
+def with_outages(
+    spans: Sequence[Span], incidents: Iterable[Incident], history: Iterable[Recovery], now: datetime
+) -> Sequence[Span]:
+    """Return the spans of a period with the outages of incidents and of planned work, which are dated more exactly.
 
     Example: the primary dies at 0 s, and commits complete again at 0.8 s. A node sees failing writes from 0.5 s to
-    1.5 s. The report has 0.8 s without writes, as `primacy history` does.
+    1.5 s. The report has 0.8 s without writes, as the incident does.
     """
+    phases = (phase for incident in incidents for phase in list_phases(incident, now))
+    outages = [(begin, end) for begin, end, effect in phases if effect == Incident.EFFECT_WRITES_STOP]
     result = list(spans)
-    for recovery in history:
-        if recovery.outage is not None and (start_time := find_outage_start(recovery)) is not None:
-            begin_ms = to_wall_us(start_time) // 1000
-            end_ms = begin_ms + recovery.outage // timedelta(milliseconds=1)
-            first = bisect_right(result, begin_ms, key=lambda span: span.end_ms)
-            last = bisect_left(result, end_ms + _SAMPLE_DELAY_MS, key=lambda span: span.begin_ms)
-            result[first:last] = [part for span in result[first:last] for part in _split(span, begin_ms, end_ms)]
+    for outage in sorted({*outages, *filter(None, map(find_measured_outage, history))}):
+        begin_ms, end_ms = (to_wall_us(time) // 1000 for time in outage)
+        first = bisect_right(result, begin_ms, key=lambda span: span.end_ms)
+        last = bisect_left(result, end_ms + _SAMPLE_DELAY_MS, key=lambda span: span.begin_ms)
+        result[first:last] = [part for span in result[first:last] for part in _split(span, begin_ms, end_ms)]
     return result
 
 
@@ -140,11 +142,7 @@ def report_cluster(spans: Collection[Span], history: Sequence[Recovery], period:
         lengths_ms[span.state] += span.length_ms
     report = ClusterReport(unobserved=milliseconds_to_duration(lengths_ms[State.UNKNOWN]))
     if any(lengths_ms):
-        for duration, flag in (
-            (report.without_writes, State.WITHOUT_WRITES),
-            (report.one_copy, State.ONE_COPY),
-            (report.unprotected, State.UNPROTECTED),
-        ):
+        for duration, flag in list_durations(report):
             duration.FromMilliseconds(sum(length_ms for state, length_ms in lengths_ms.items() if state & flag))
     lost_counts = []
     for recovery in history:

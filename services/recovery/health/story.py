@@ -234,6 +234,8 @@ def summarize_cluster(health: pb.ClusterHealth, facts: ClusterFacts) -> pb.Story
         _describe_outage(health, causes, facts) or _describe_working_writes(health, causes, facts), facts
     )
     story = pb.Story(writes=present.writes, now=present.now)
+    if story.writes == pb.Story.WRITES_FAIL:
+        story.outage_begin_time.FromDatetime(_find_outage_start(health, facts))
     subject = _add_to_do(story, health, present.by_urgency, facts)
     why = _move_subject_first(present.why, subject) if story.writes == pb.Story.WRITES_WORK else present.why
     story.why.extend(dict.fromkeys(sentence for problem in why for sentence in problem.sentences))

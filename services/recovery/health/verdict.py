@@ -29,6 +29,13 @@ _MAX_FURTHER_CAUSES: Final = 10
 DATA_CENTER_LOST: Final = "data-center-lost"
 NODE_DOWN: Final = "node-down"
 _WITHOUT_FAILOVER: Final = frozenset({"policy", "downtime", "no-replica", "failover-refused", "key-changed"})
+_ALSO_WITHOUT_FAILOVER: Final = frozenset({
+    "recoveries-off", "brake", "paused", "other-group",  # Switches.
+    "no-quorum", "no-lease", "observers", "no-fencing-hook",  # The nodes.
+    "login-failed", "password-wrong", "privileges-missing", "tls-withdrawn",  # Their account.
+    "no-primary", "silent-primary-refused",  # The cluster. The primary of a dead host is silent.
+})  # fmt: skip
+_COOLDOWN: Final = "anti-flapping"
 _FIRST_REPORT: Final = Advice.of(WaitUntil("the analysis service has reported")) | by_hand(
     "see the log of the analysis service"
 ).when("this persists")
@@ -103,13 +110,19 @@ def is_explained_by(cause: Condition, group: Iterable[Condition]) -> bool:
 
 def is_accepted_without_failover(condition: Condition) -> bool:
     """Return whether a condition raises no alarm although a failed primary would not be replaced."""
-    return bool(condition.accepted) and is_without_failover(condition)
+    return bool(condition.accepted) and not _WITHOUT_FAILOVER.isdisjoint(_list_readiness_reasons(condition))
 
 
-def is_without_failover(condition: Condition) -> bool:
-    """Return whether a condition states that a failed primary would not be replaced."""
-    causes = list_causes([condition]) if condition.type == Condition.TYPE_FAILOVER_READY else ()
-    return any(cause.reason in _WITHOUT_FAILOVER for cause in causes)
+def prevents_failover(condition: Condition, dry_run: pb.Rehearsal) -> bool:
+    """Return whether a condition states that a dead primary would not be replaced, or not by every node."""
+    reasons = _list_readiness_reasons(condition)
+    if _COOLDOWN in reasons and dry_run.loss.state != dry_run.loss.STATE_PROVEN_NONE:
+        return True
+    return not (_WITHOUT_FAILOVER | _ALSO_WITHOUT_FAILOVER).isdisjoint(reasons)
+
+
+def _list_readiness_reasons(condition: Condition) -> list[str]:
+    return [cause.reason for cause in list_causes([condition]) if condition.type == Condition.TYPE_FAILOVER_READY]
 
 
 def get_type_name(condition: Condition) -> str:

@@ -1,7 +1,7 @@
-"""Reports recoveries to other systems and to people: traces, metrics, messages. This never delays a recovery.
+"""Reports recoveries to other systems: traces and metrics. This never delays a recovery.
 
 Everything is derived from the record of an ended recovery. The node that ended it reports it, so the group sends one
-trace and one message.
+trace.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 
 from opentelemetry.metrics import Histogram, Meter, Observation
 
-from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.hooks import HookCall, HookOutcome
@@ -22,9 +21,6 @@ from services.recovery.core.model.recovery import JournalRecord, Recovery, deriv
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.model.steps.command import Command, StepResult
 from services.recovery.core.procedures.engine.lease import LeaseGuard
-from services.recovery.core.rules.decision.earlier_recoveries import cooldown_of
-from services.recovery.integrations.notifications.messages import of_recovery
-from services.recovery.integrations.notifications.notifier import Notifier
 from services.recovery.integrations.traces.spans import detection_of, trace_of
 from services.recovery.messages.convert import narrative_of
 from services.recovery.ports import CallHook, SideEffectHandler
@@ -55,20 +51,10 @@ def _harmless(report: Callable[[Reporter, JournalRecord], None]) -> Callable[[Re
 class Reporter:
     """Reports what the group's records and findings show."""
 
-    def __init__(
-        self,
-        node: str,
-        node_state: NodeState,
-        policies: Policies,
-        meter: Meter,
-        tracing: Tracing | None,
-        notifier: Notifier,
-    ) -> None:
+    def __init__(self, node: str, node_state: NodeState, meter: Meter, tracing: Tracing | None) -> None:
         self._node = node
         self._node_state = node_state
-        self._policies = policies
         self._tracing = tracing
-        self._notifier = notifier
         self._detections: dict[str, tuple[Instance | None, Finding | None, datetime]] = {}
         self._recoveries = meter.create_counter(
             **conventional(PREFIX + "recoveries"), description="Ended recoveries, by kind and state."
@@ -114,9 +100,6 @@ class Reporter:
         self._count(recovery)
         if self._tracing is not None and (trace := trace_of(recovery, detection)) is not None:
             self._tracing.record(*derive_trace_ids(recovery), trace, int(recovery.parent_span_id or "0", 16))
-        notification = of_recovery(recovery, cooldown_of(self._policies.policy(recovery.cluster_id)))
-        if notification is not None:
-            self._notifier.send(notification)
 
     def _take_detection(self, recovery: Recovery) -> tuple[PastSpan, ...]:
         if (detection := self._detections.pop(recovery.recovery_id, None)) is None:

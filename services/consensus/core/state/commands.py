@@ -51,6 +51,22 @@ class AddAuditRecords(LogCommand, frozen=True, tag="add_audit_records"):
     keep_ms: int
 
 
+class IncidentWrite(Struct, frozen=True):
+    """An encoded incident. Ids sort by the time at which incidents began."""
+
+    incident_id: str
+    is_open: bool
+    data: bytes
+
+
+class StoreIncidents(LogCommand, frozen=True, kw_only=True, tag="store_incidents"):
+    """Store incidents, unless the entry is of a later `term`: the new leader has continued them."""
+
+    term: int
+    incidents: tuple[IncidentWrite, ...]
+    version: Literal[5] = 5  # type: ignore[assignment]  # The older commands keep their stored type.
+
+
 class Origin(Struct, frozen=True):
     """Origin of a write; a repeated request id returns the first response without effect."""
 
@@ -381,6 +397,7 @@ Command = (
     | EndDue
     | RaiseGroupVersion
     | AddAuditRecords
+    | StoreIncidents
 )
 
 _ENCODER: Final = msgspec.msgpack.Encoder(order="sorted")

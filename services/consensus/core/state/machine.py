@@ -41,12 +41,14 @@ from services.consensus.core.state.commands import (
     RegisterRecovery,
     RegistryCommand,
     ReleaseLease,
+    StoreIncidents,
     UnknownCommand,
     UpdateCluster,
     WriteDeclarations,
 )
 from services.consensus.core.state.directory import PrimaryDirectory, PublishedPrimary, is_same_server
 from services.consensus.core.state.group import GroupTable
+from services.consensus.core.state.incidents import store_incidents
 from services.consensus.core.state.journal import Journal
 from services.consensus.core.state.lease_table import LeaseGrant, LeaseTable
 from services.consensus.core.state.recovery_record import (
@@ -241,6 +243,8 @@ class Machine:
                 return self.journal.note_stop(index, command)
             case AcknowledgeRecoveries():
                 return self._acknowledge(index, now_ms, command)
+            case StoreIncidents():
+                return (store_incidents(self.registry, index, now_ms, command) if command.term == term else ()), term
             case RaiseGroupVersion():
                 return self.group.raise_version(index, command.group_version)
             case _:

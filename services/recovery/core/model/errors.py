@@ -97,6 +97,16 @@ class EventsExpired(DomainError):
 
 
 @dataclass
+class IncidentUnknown(DomainError):
+    """There is no incident with this id."""
+
+    incident_id: str
+
+    def __str__(self) -> str:
+        return f"there is no incident {self.incident_id}; `primacy history` lists them"
+
+
+@dataclass
 class RouterUnknown(DomainError):
     """No gateway knows a router with this name."""
 

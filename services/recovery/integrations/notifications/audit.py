@@ -39,19 +39,21 @@ class AuditedMessages:
         self._node = node
 
     async def recent(self) -> Mapping[str, datetime]:
-        request = audit_pb2.ListAuditRecordsRequest(
-            page_size=_PAGE, method=SENT, since_time=time_to_proto(utc_now() - _KNOWN)
-        )
-        sent_times: dict[str, datetime] = {}
+        oldest_first = reversed(await self.read_records(utc_now() - _KNOWN, SENT))
+        return {json.loads(record.arguments)["event"]: time_from_proto(record.start_time) for record in oldest_first}
+
+    async def read_records(self, since: datetime, method: str = "") -> list[audit_pb2.AuditRecord]:
+        """Return the records of the audit log since a time, newest first, or raise `DependencyUnavailable`."""
+        request = audit_pb2.ListAuditRecordsRequest(page_size=_PAGE, method=method, since_time=time_to_proto(since))
+        records: list[audit_pb2.AuditRecord] = []
         while True:
             try:
                 answer = await self._log.ListAuditRecords(request, timeout=_CALL_S)
             except grpc.aio.AioRpcError as error:
                 raise DependencyUnavailable("consensus", transport_message(error)) from None
-            for record in answer.records:
-                sent_times.setdefault(json.loads(record.arguments)["event"], time_from_proto(record.start_time))
+            records += answer.records
             if not answer.next_page_token:
-                return sent_times
+                return records
             request.page_token = answer.next_page_token
 
     def note(self, key: str, notification: Notification) -> None:

@@ -1,56 +1,48 @@
-"""Messages to people about recoveries, blocked ones and the verdict. Pure."""
+"""Messages to people: about recoveries, and about incidents in the words of the status. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from primacy.advice.v1.advice_pb2 import Advice
-from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1.incident_pb2 import Incident, IncidentEntry
 from primacy.recovery.v1.recovery_pb2 import Narrative
 
-from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.health.readiness import RECOVERY_BLOCKED
-from services.recovery.health.verdict import (
-    find_worst_condition,
-    format_headline,
-    get_type_name,
-    get_verdict,
-    is_explained_by,
-)
+from services.recovery.health.group import NO_QUORUM
+from services.recovery.health.incidents.timeline import RECENT, SAMPLE_DELAY, list_statuses, with_sums
 from services.recovery.integrations.notifications.targets import Notification, Severity
 from services.recovery.messages.convert import narrative_of
-from services.shared.advice.convert import advice_to_proto, labelled
 from services.shared.registry.items import moment
-from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
 from services.shared.wording import and_more
 
 _MAX_TITLES: Final = 20
 _EXAMPLE_DOMAIN: Final = "mysql-headless.databases-production.svc.europe-west.example.com"
-BLOCKED_AFTER: Final = timedelta(seconds=10)
-"""How long a recovery must be blocked before a message is sent: many blocks end within seconds."""
-RECENT: Final = timedelta(minutes=10)
-"""Maximum age of an ended recovery about which a new leader still sends a message."""
-_CONSEQUENCE: Final = timedelta(minutes=1)
-"""An alarm that begins within this time of a recovery, or of a worse alarm, counts as its consequence."""
-_HAVE_OWN_MESSAGE: Final = (RECOVERY_BLOCKED, "anti-flapping")
-"""Reasons of conditions that the message about a recovery has reported."""
-_NO_OUTAGE: Final = (health_pb2.Story.WRITES_UNSPECIFIED, health_pb2.Story.WRITES_WORK, health_pb2.Story.WRITES_CLOSED)
-_LONG_AGO: Final = datetime.min.replace(tzinfo=UTC)
-_SILENT: Final = frozenset({BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN})
-"""Blockers that are part of a recovery's normal course."""
+_AFTER_PROMOTION: Final = timedelta(minutes=1)
+"""For this time, the message about a promotion stands for the warnings that follow from it."""
+_SEVERITIES: Final = {
+    health_pb2.VERDICT_CRITICAL: Severity.CRITICAL,
+    health_pb2.VERDICT_WARNING: Severity.WARNING,
+    health_pb2.VERDICT_UNKNOWN: Severity.WARNING,
+}
+_WITHOUT_MESSAGE: Final = (
+    RecoveryKind.TOPOLOGY_CHANGE,
+    RecoveryKind.RECONNECT,
+    RecoveryKind.RECONCILE,
+    RecoveryKind.DEGRADE,
+)
+"""An operator has requested these step by step, or the status shows what matters of them."""
 
 
 def of_recovery(recovery: Recovery, block_period: timedelta) -> Notification | None:
-    """Return the message about an ended recovery; None = an operator requested the change, and needs no message."""
-    if recovery.kind in (RecoveryKind.TOPOLOGY_CHANGE, RecoveryKind.RECONNECT):
+    """Return the message about an ended recovery, or None if it needs none."""
+    if recovery.kind in _WITHOUT_MESSAGE:
         return None
     cluster, narrative = recovery.cluster_alias or recovery.cluster_id, narrative_of(recovery)
     facts = (
@@ -70,82 +62,80 @@ def of_recovery(recovery: Recovery, block_period: timedelta) -> Notification | N
     )
 
 
-def of_blocked(blocked: BlockedFinding, finding: Finding | None) -> Notification:
-    """Return the message about a finding that needs a recovery but is blocked; None = the finding has just ended."""
-    cluster = blocked.cluster_id if finding is None else finding.cluster_alias or finding.cluster_id
-    begin_time = blocked.since_time if finding is None else finding.detect_time
-    return Notification(
-        Severity.CRITICAL,
-        cluster,
-        f"{cluster}: {blocked.instance} has failed, and NOTHING IS DONE: the recovery is blocked",
-        (
-            f"Problem: {code_for(blocked.orchestrator_code)} at {blocked.instance}{_since(begin_time)}.",
-            f"Blocked, because {blocked.reason.rstrip('.')}.",
-            *_advice_lines(advice_to_proto(blocked.advice)),
-        ),
-        f"blocked {blocked.instance} {blocked.blocker.value}",
-        begin_time,
-    )
-
-
-def of_condition(condition: Condition, cluster: str = "") -> Notification:
-    """Return the message about a condition of a cluster, or of the group, that is not true."""
-    state = "false" if condition.status == Condition.STATUS_FALSE else "unknown"
-    return Notification(
-        Severity.CRITICAL if get_verdict(condition) == health_pb2.VERDICT_CRITICAL else Severity.WARNING,
-        cluster,
-        f"{cluster or 'primacy'}: {condition.evidence.rstrip('.')}",
-        (
-            f"Problem: {get_type_name(condition)} is {state} ({condition.reason}){_since(_begin_of(condition))}.",
-            *_advice_lines(condition.advice),
-        ),
-        f"{condition.reason} {condition.instance or cluster or condition.evidence.partition(':')[0]}",
-        _begin_of(condition),
-    )
-
-
-def _of_alarm(alarm: Condition, cluster: health_pb2.ClusterHealth) -> Notification:
-    """Return the message about a problem of a cluster. If writes are affected, its title begins with that."""
-    notification = of_condition(alarm, cluster.name)
-    is_outage = cluster.story.writes not in _NO_OUTAGE and alarm == find_worst_condition(cluster.conditions)
-    return replace(notification, title=format_headline(cluster)) if is_outage else notification
-
-
-def _advice_lines(advice: Advice) -> Iterator[str]:
-    return (f"{label}: {text}." for label, text in labelled(advice))
-
-
-def of_lost_quorum(fleet: health_pb2.FleetHealth, now: datetime) -> Notification | None:
-    """Return the message about a group without a leader; None: it has one, or had one a moment ago."""
-    quorum = next((cause for cause in fleet.conditions if cause.type == Condition.TYPE_QUORUM and cause.reason), None)
-    if quorum is None or now - _begin_of(quorum) < BLOCKED_AFTER:
+def of_incident(incident: Incident, now: datetime) -> Notification | None:
+    """Return the message that opens, updates or resolves an incident, or None if people need none at present."""
+    if incident.HasField("end_time"):
+        return _describe_end(with_sums(incident, now))
+    statuses = list_statuses(incident)
+    previous, news = [None, None, *(status for status in statuses if status.notable)][-2:]
+    if news is None or _severity_of(news) != _severity_of(statuses[-1]):
         return None
-    event = f"{quorum.reason} {moment(_begin_of(quorum))}"  # Each loss counts, even within an hour of the last one.
-    return replace(of_condition(quorum), severity=Severity.CRITICAL, event=event, leaderless=True)
+    time, has_eased = news.event_time.ToDatetime(UTC), _severity_of(news) < _severity_of(previous)
+    follows_promotion = bool(incident.loss) and _severity_of(news) < Severity.CRITICAL and not has_eased
+    if follows_promotion and (statuses[-1].effect == Incident.EFFECT_AT_RISK or now - time < _AFTER_PROMOTION):
+        return None
+    advice = (f"Or: {text}." for text in news.alternatives)
+    return Notification(
+        _severity_of(news),
+        incident.cluster,
+        f"{incident.cluster or 'primacy'}: {news.text.rstrip('.')}",
+        (
+            *news.details,
+            *([f"To do: {news.action}.", *advice] if news.action else ()),
+            f"Since: {moment(incident.begin_time.ToDatetime(UTC))}.",
+            *([f"So far: {with_sums(incident, now).summary}."] if previous else ()),
+            f"Details: `primacy history {incident.incident_id}`.",
+        ),
+        f"{incident.incident_id} {news.event_time.ToMilliseconds()}",
+        time,
+        incident_id=incident.incident_id,
+        resolves_above=_severity_of(news) if has_eased else None,
+    )
 
 
-def _causes(conditions: Sequence[Condition]) -> Iterator[Condition]:
-    """Yield conditions, then the further causes of their alarms that concern another server or began much later."""
-    yield from conditions
-    for condition in conditions:
-        for cause in condition.further_causes if get_verdict(condition) > health_pb2.VERDICT_PENDING else ():
-            is_later = _begin_of(cause) - _begin_of(condition) >= _CONSEQUENCE
-            if is_later or cause.instance not in ("", condition.instance):
-                yield cause
+def _severity_of(status: IncidentEntry | None) -> Severity:
+    return Severity.INFO if status is None else _SEVERITIES.get(status.verdict, Severity.INFO)
 
 
-def _alarms(conditions: Iterable[Condition]) -> list[Condition]:
-    """Return the worst condition of each outage: one failure makes several false at about the same time."""
-    alarms: list[Condition] = []
-    for condition in sorted(conditions, key=get_verdict, reverse=True):
-        is_consequence = any(abs(_begin_of(condition) - _begin_of(alarm)) < _CONSEQUENCE for alarm in alarms)
-        if get_verdict(condition) > health_pb2.VERDICT_PENDING and not is_consequence:
-            alarms.append(condition)
-    return alarms
+def _describe_end(incident: Incident) -> Notification:
+    begin, end = incident.begin_time.ToDatetime(UTC), incident.end_time.ToDatetime(UTC)
+    return Notification(
+        Severity.INFO,
+        incident.cluster,
+        f"{incident.cluster or 'primacy'}: resolved: {incident.summary}",
+        (
+            f"Cause: {incident.cause}",
+            f"When: from {moment(begin)} to {moment(end)}.",
+            *([f"Loss: {incident.loss}."] if incident.loss else ()),
+            f"Now: {list_statuses(incident)[-1].text}",
+            f"Details: `primacy history {incident.incident_id}`.",
+        ),
+        f"{incident.incident_id} resolved",
+        end,
+        incident_id=incident.incident_id,
+        resolves_above=0,
+    )
 
 
-def _begin_of(condition: Condition) -> datetime:
-    return condition.transition_time.ToDatetime(UTC)
+def is_about_quorum(incident: Incident) -> bool:
+    """Return whether the group has had no leader during an incident, for long enough to raise an alarm."""
+    is_critical = not incident.cluster_id and incident.verdict == health_pb2.VERDICT_CRITICAL
+    return is_critical and f"{NO_QUORUM} " in incident.problems
+
+
+def of_lost_quorum(incidents: Iterable[Incident], now: datetime, *, is_sender: bool) -> Iterator[Notification]:
+    """Yield the messages that a node sends without being the leader. Only a node that has paged resolves its page.
+
+    Args:
+        is_sender: The group has no leader, and this node is the one to report that.
+    """
+    for incident in filter(is_about_quorum, incidents):
+        if (message := of_incident(incident, now)) is None:
+            continue
+        if message.resolves_above is not None:
+            yield replace(message, severity=Severity.INFO, resolves_above=0, leaderless=True)
+        elif is_sender and message.severity is Severity.CRITICAL:
+            yield replace(message, leaderless=True)
 
 
 def example(now: datetime) -> Notification:
@@ -182,45 +172,22 @@ def example(now: datetime) -> Notification:
 
 def current_events(
     recoveries: Iterable[Recovery],
-    blocked: Iterable[BlockedFinding],
-    findings: Mapping[InstanceKey, Finding],
-    fleet: health_pb2.FleetHealth,
-    clusters: Iterable[health_pb2.ClusterHealth],
+    incidents: Collection[Incident],
     block_period_of: Callable[[str], timedelta],
     now: datetime,
-) -> list[Notification]:
-    """Return a message for each event that people must know of at the moment."""
-    known = tuple(recoveries)
-    ended = (recovery for recovery in known if recovery.end_time is not None and now - recovery.end_time <= RECENT)
-    stuck = [blocked_finding for blocked_finding in blocked if blocked_finding.blocker not in _SILENT]
-    held = {str(blocked_finding.instance) for blocked_finding in stuck}
-    persistent = (
-        blocked_finding
-        for blocked_finding in stuck
-        if blocked_finding.since_time is not None and now - blocked_finding.since_time >= BLOCKED_AFTER
-    )
-    covered = _covered(known, now)
-    worst_last = sorted(_causes(fleet.conditions), key=get_verdict)
-    of_group = {alarm.reason: alarm for alarm in worst_last if get_verdict(alarm) > health_pb2.VERDICT_PENDING}
-
-    def is_news(alarm: Condition) -> bool:
-        server = alarm.instance
-        is_reported = server in held or _begin_of(alarm) <= covered.get(server, _LONG_AGO)
-        return (
-            not is_reported and alarm.reason not in _HAVE_OWN_MESSAGE and not is_explained_by(alarm, fleet.conditions)
-        )
-
-    return [
-        *filter(None, (of_recovery(recovery, block_period_of(recovery.cluster_id)) for recovery in ended)),
-        *(of_blocked(blocked_finding, findings.get(blocked_finding.instance)) for blocked_finding in persistent),
-        *map(of_condition, of_group.values()),
-        *(
-            _of_alarm(alarm, cluster)
-            for cluster in clusters
-            if cluster.verdict > health_pb2.VERDICT_PENDING
-            for alarm in _alarms(filter(is_news, _causes(cluster.conditions)))
-        ),
-    ]
+) -> Iterator[Notification]:
+    """Yield a message for each event that people must know of at the moment."""
+    incident_ids = {key: incident.incident_id for incident in incidents for key in incident.recovery_ids}
+    for recovery in recoveries:
+        if recovery.end_time is None or now - recovery.end_time > RECENT:
+            continue
+        incident_id = incident_ids.get(recovery.recovery_id, "")
+        if not incident_id and now - recovery.end_time < SAMPLE_DELAY:  # It may be about to get one.
+            continue
+        if (message := of_recovery(recovery, block_period_of(recovery.cluster_id))) is not None:
+            # The alert about a loss or a failed recovery is for a person to close.
+            yield message if message.severity is Severity.CRITICAL else replace(message, incident_id=incident_id)
+    yield from filter(None, (of_incident(incident, now) for incident in incidents))
 
 
 def digest(notifications: Sequence[Notification]) -> Notification:
@@ -241,20 +208,6 @@ def digest(notifications: Sequence[Notification]) -> Notification:
             "To do: `primacy status` and `primacy history` list them.",
         ),
     )
-
-
-def _covered(recoveries: Iterable[Recovery], now: datetime) -> dict[str, datetime]:
-    """Return until when alarms about a server follow from a recovery, by server: one that was replaced stays down."""
-    until: dict[str, datetime] = {}
-    for recovery in recoveries:
-        end = (recovery.end_time or now) + _CONSEQUENCE
-        for server in (recovery.failed, *recovery.lost_replicas):
-            until[str(server)] = max(end, until.get(str(server), end))
-    return until
-
-
-def _since(time: datetime | None) -> str:
-    return "" if time is None else f", since {moment(time)}"
 
 
 def _severity(recovery: Recovery, narrative: Narrative) -> Severity:

@@ -1,7 +1,7 @@
 """Sends messages to people. No recovery waits for one.
 
-The node that ended a recovery sends the message about it at once. It may die first, so the leader sends what the group
-has not recorded as sent. Each message that a target accepted is in the audit log, which is replicated.
+The leader sends what the group has not recorded as sent. Each message that a target accepted is in the audit log, which
+is replicated.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import math
 import os
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -22,7 +21,7 @@ from services.recovery.integrations.hooks.caller import run_program
 from services.recovery.integrations.notifications.messages import digest
 from services.recovery.integrations.notifications.send import VARIABLE
 from services.recovery.integrations.notifications.targets import Notification, Severity, Target
-from services.shared.runtime.clock import monotonic_s, utc_now
+from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.interpreter import PYTHON
 from services.shared.runtime.logs import log_with
@@ -44,9 +43,9 @@ _MAX_KNOWN: Final = 10_000
 """Events that are remembered, the latest ones."""
 _SAME: Final = timedelta(hours=1)
 """A problem that returns within this time counts as the same event."""
-_PERIOD_S: Final = 5.0
+_PERIOD_S: Final = 1.0
 SETTLE_S: Final = _TIMEOUT.total_seconds()
-"""How long a new leader waits before it sends: an attempt of the former one has ended by then."""
+"""How long a new leader waits before it sends older events: an attempt of the former one has ended by then."""
 
 
 Waiting = tuple[str, Notification]
@@ -96,21 +95,47 @@ class Notifier:
         self._leads = leads
         self._send = send or send_now
         self._sent_times: dict[str, datetime] = {}
+        self._alerts: dict[tuple[str, str], None] = {}
+        """The incidents that targets were told of, and that are not resolved for them; by ID and target."""
         self._waiting: dict[Target, asyncio.Queue[Waiting]] = {}
         self._target_added = asyncio.Event()
 
     def send(self, notification: Notification) -> None:
-        """Send a message to all targets that want it and have not got it, without waiting."""
-        labels = self._labels_of(notification.cluster)
+        """Send a message to all targets that want it and have not got it, without waiting.
+
+        A message that resolves an incident goes only to the targets that were told of that incident.
+        """
+        labels, level = self._labels_of(notification.cluster), notification.resolves_above
         for number, target in enumerate(self._targets(), start=1):
-            key = f"{notification.event} > {target.name} {number}"
-            if target.wants(notification, labels) and self._is_new(key, notification.begin_time):
+            name = f"{target.name} {number}"
+            key, alert = f"{notification.event} > {name}", (notification.incident_id, name)
+            resolves = level is not None and target.severity > level
+            if not (alert in self._alerts if resolves else target.wants(notification, labels)):
+                continue
+            if notification.incident_id:
+                self._note_alert(alert, is_open=not resolves)
+            if self._is_new(key, notification.begin_time):
                 try:
-                    self._queue_of(target).put_nowait((key, self._linked(notification)))
+                    self._queue_of(target).put_nowait((key, replace(self._linked(notification), resolves=resolves)))
                 except asyncio.QueueFull:
                     log.error(
                         "recovery.notification_dropped", extra={"target": target.name, "title": notification.title}
                     )
+
+    def _note_alert(self, alert: tuple[str, str], *, is_open: bool) -> None:
+        self._alerts.pop(alert, None)
+        if is_open:
+            self._alerts[alert] = None
+        if len(self._alerts) > _MAX_KNOWN:
+            del self._alerts[next(iter(self._alerts))]
+
+    async def _load_sent(self) -> None:
+        """Learn what earlier leaders have sent. A resolution that they have sent is not new, so it is not repeated."""
+        recent = await self._sent.recent()
+        self._sent_times |= recent
+        for key in sorted(recent, key=recent.__getitem__):
+            event, _, name = key.partition(" > ")
+            self._note_alert((event.partition(" ")[0], name), is_open=True)
 
     def _queue_of(self, target: Target) -> asyncio.Queue[Waiting]:
         if target not in self._waiting:
@@ -154,12 +179,19 @@ class Notifier:
 
     async def _serve(self, target: Target, waiting: asyncio.Queue[Waiting]) -> NoReturn:
         """Send the messages for one target in order; if many have gathered, as one."""
+        single_ids: set[str] = set()
         while True:
             queued = [await waiting.get()]
             while not waiting.empty():
                 queued.append(waiting.get_nowait())
-            for batch in [queued] if len(queued) > _MAX_SINGLE else [[item] for item in queued]:
-                await self._deliver(target, batch)
+            # Each alert that a pager has got by itself needs its own resolution.
+            joined = [item for item in queued if not (item[1].resolves and item[1].incident_id in single_ids)]
+            if len(joined) > _MAX_SINGLE:
+                await self._deliver(target, joined)
+                queued = [item for item in queued if item not in joined]
+            for item in queued:
+                await self._deliver(target, [item])
+                (single_ids.discard if item[1].resolves else single_ids.add)(item[1].incident_id)
 
     async def _deliver(self, target: Target, batch: Sequence[Waiting]) -> None:
         notification = digest([notification for _, notification in batch])
@@ -181,7 +213,7 @@ class Notifier:
     async def watch(
         self,
         events: Callable[[], Iterable[Notification]],
-        lost_quorum: Callable[[], Notification | None],
+        lost_quorum: Callable[[], Iterable[Notification]],
         settle_s: float = SETTLE_S,
         period_s: float = _PERIOD_S,
     ) -> NoReturn:
@@ -189,27 +221,31 @@ class Notifier:
 
         Args:
             events: Returns a message for each.
-            lost_quorum: Returns the only message that a node sends while it does not lead, if it is due.
-            settle_s: How long to wait after this node has become the leader.
+            lost_quorum: Returns the only messages that a node sends while it does not lead.
+            settle_s: How long a new leader holds back the events from before its time.
         """
-        led_since_s, is_known = math.inf, False
+        led_since: datetime | None = None
+        is_known = is_settled = False
         while True:
             await asyncio.sleep(period_s)
             if not self._targets():
                 continue
             if not self._leads():
-                led_since_s, is_known = math.inf, False
-                if (notification := lost_quorum()) is not None:
+                led_since = None
+                for notification in lost_quorum():
                     self.send(notification)
                 continue
-            led_since_s = min(led_since_s, monotonic_s())
-            if monotonic_s() - led_since_s < settle_s:
-                continue
+            if led_since is None:
+                led_since, is_known, is_settled = utc_now(), False, False
             try:
+                if not is_settled and utc_now() - led_since >= timedelta(seconds=settle_s):
+                    is_known, is_settled = False, True
                 if not is_known:
-                    self._sent_times, is_known = {**self._sent_times, **await self._sent.recent()}, True
+                    await self._load_sent()
+                    is_known = True
                 for event in events():
-                    self.send(event)
+                    if is_settled or (event.begin_time or led_since) > led_since:
+                        self.send(event)
             except DependencyUnavailable as error:
                 log.debug("recovery.notifications_wait", extra={"problem": str(error)})
 
@@ -225,7 +261,9 @@ async def send_now(target: Target, notification: Notification) -> str:
         "url": target.url,
         "title": _one_line(notification.title),
         "body": "\n".join(map(_one_line, notification.lines))[:_MAX_BODY],
-        "type": _TYPES[notification.severity],
+        "type": _TYPES[Severity.INFO if notification.resolves else notification.severity],
+        "incident_id": notification.incident_id,
+        "resolves": notification.resolves,
     }
     authorities = {"REQUESTS_CA_BUNDLE": system_authorities_path()}
     environment = {**authorities, **os.environ, VARIABLE: json.dumps(message, ensure_ascii=False)}

@@ -11,7 +11,7 @@ import logging
 import os
 import re
 import sys
-from typing import Final
+from typing import Any, Final
 
 VARIABLE: Final = "PRIMACY_NOTIFICATION"
 _SHORTEST_TITLE: Final = 130
@@ -35,6 +35,18 @@ def arrange_body(title: str, body: str, max_title: int, max_body: int) -> str:
     return "\n".join([title, *lines] if is_title_cut else lines)
 
 
+def _close_in_opsgenie(target: Any, note: str) -> int:
+    """Close an alert by its alias. Apprise can only close those that the same process has opened."""
+    import requests
+    from apprise.plugins.opsgenie import OPSGENIE_API_LOOKUP
+
+    url = f"{OPSGENIE_API_LOOKUP[target.region_name]}/{target.alias}/close"
+    if target._fetch(requests.post, url, {"note": note}, {"identifierType": "alias"})[0]:
+        return 0
+    sys.stderr.write("the target was not reached, or refused to close the alert\n")
+    return 1
+
+
 def main() -> int:
     import apprise
 
@@ -43,10 +55,18 @@ def main() -> int:
     if not sender.add(message["url"]):
         sys.stderr.write("the URL is not one that Apprise knows\n")
         return 1
-    target, kind = sender[0], message["type"]
+    target: Any = sender[0]
+    kind = message["type"]
     if not re.search(r"[?&]overflow=", message["url"]):
         target.overflow_mode = apprise.OverflowMode.TRUNCATE  # By default, the target would refuse a long message.
-    if kind == "success" and str(target.service_name) in _CLOSED_BY_SUCCESS:
+    service, incident_id, resolves = str(target.service_name), message.get("incident_id"), message.get("resolves")
+    if service == "Pager Duty" and incident_id and not target.dedup:
+        target.dedup, target.action = incident_id, "resolve" if resolves else "trigger"
+    elif service == "Opsgenie" and incident_id and not target.alias:
+        target.alias = incident_id
+        if resolves:
+            return _close_in_opsgenie(target, message["title"])
+    if kind == "success" and service in _CLOSED_BY_SUCCESS and not resolves:
         kind = "warning"
     body = arrange_body(message["title"], message["body"], target.title_maxlen, target.body_maxlen)
     with apprise.LogCapture(level=logging.WARNING) as warnings:  # type: ignore[no-untyped-call]

@@ -36,6 +36,9 @@ class Notification:
         begin_time: When the event began; None = now.
         recovery: The recovery that it is about, for links; None = no recovery.
         leaderless: There is no leader that could send it in place of this node.
+        incident_id: The incident that it is about, if any. A pager keeps one alert for each.
+        resolves_above: The incident is no longer worse than this, so it is over for targets with a higher threshold.
+        resolves: It is over for the target of this copy, which was told of the incident.
     """
 
     severity: Severity
@@ -46,6 +49,9 @@ class Notification:
     begin_time: datetime | None = None
     recovery: Recovery | None = None
     leaderless: bool = False
+    incident_id: str = ""
+    resolves_above: int | None = None
+    resolves: bool = False
 
 
 @dataclass(frozen=True, slots=True)

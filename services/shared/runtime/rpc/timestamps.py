@@ -27,7 +27,7 @@ from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.timestamp_pb2 import Timestamp
-from primacy.recovery.v1 import recovery_pb2
+from primacy.recovery.v1 import incident_pb2, recovery_pb2
 
 from services.shared.runtime.clock import REAL_YEARS, boot_id, clock_offset, wall_clock_step
 from services.shared.runtime.rpc.assembly import OpenChannel
@@ -46,6 +46,7 @@ _SERIALIZED: Final[Mapping[str, type[Message]]] = {
     "primacy.consensus.v1.CloseRecoveryRequest.data": recovery_pb2.Recovery,
     "primacy.consensus.v1.StepRecord.data": recovery_pb2.Step,
     "primacy.consensus.v1.ClusterMember.acknowledged": recovery_pb2.Acknowledged,
+    "primacy.consensus.v1.StoredIncident.data": incident_pb2.Incident,
 }
 """The fields of type `bytes` that contain a message with timestamps."""
 _UNCONVERTED: Final = frozenset({"primacy.recovery.v1.ConnectResponse.trust"})

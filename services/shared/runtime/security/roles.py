@@ -127,7 +127,8 @@ _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
     "primacy.consensus.v1.StateService": {
         _N: "PublishPrimary PinServerKey SetDurabilityState AddAuditRecords CreateJoinToken GetJoinToken "
-        "RedeemJoinToken RecordCertificate WatchTrust SetKnownRouter SetKnownAgent WriteDeclarations"
+        "RedeemJoinToken RecordCertificate WatchTrust SetKnownRouter SetKnownAgent WriteDeclarations "
+        "StoreIncidents ReadIncidents"
     },
     "primacy.consensus.v1.JournalService": {
         _V: "GetRecord ListRecords WatchRecords WatchClusters",

@@ -8,19 +8,22 @@ from datetime import timedelta
 import pytest
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import ClusterHealth, Story
+from primacy.recovery.v1.incident_pb2 import Incident
 from primacy.recovery.v1.node_report_pb2 import Observations
 
 from services.recovery.api.report_server import load_recorder
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.health.observations import Recorder, State, Vantage, classify_cluster
+from services.recovery.health.incidents.status import classify_effect
+from services.recovery.health.incidents.timeline import add_phase
+from services.recovery.health.observations import Recorder, State, Vantage, state_of_effect
 from services.recovery.health.report import (
     CombinedRecords,
     Span,
     find_journal_begin,
     report_cluster,
-    with_measured_outages,
+    with_outages,
 )
 from services.shared.group.record import MAX_CLOSED, unix_ms_of
 from services.shared.topology.channel import ThreadState
@@ -41,10 +44,11 @@ def observe(recorder, first, last, state, vantage=Vantage.LEADER):
     return recorder
 
 
-def report_of(*recorders, history=(), since=0, until=100):
+def report_of(*recorders, history=(), incidents=(), since=0, until=100):
     period = Span(at(since), at(until))
     records = CombinedRecords([recorder.read(period.begin_ms, at(1000)) for recorder in recorders], period)
-    return report_cluster(with_measured_outages(records.spans_of(CLUSTER), history), history, period)
+    spans = with_outages(records.spans_of(CLUSTER), incidents, history, NOW + timedelta(seconds=1000))
+    return report_cluster(spans, history, period)
 
 
 def seconds(report):
@@ -114,6 +118,15 @@ def test_measured_outage_replaces_the_samples_unless_writes_go_on_failing(last_f
     assert seconds(report_of(node, history=[failover(9, failure_time=NOW + timedelta(seconds=9.5))]))[0] == expected_s
 
 
+@pytest.mark.parametrize(("since", "expected_s"), [(0, 36), (30, 16), (50, 0)])
+def test_outage_of_an_incident_counts_from_its_begin_and_not_from_the_first_sample(since, expected_s):
+    node = observe(observe(observe(Recorder(), 0, 19, WORKS), 20, 45, FAILS), 46, 100, WORKS)
+    incident = Incident()
+    add_phase(incident, NOW + timedelta(seconds=10), Incident.EFFECT_WRITES_STOP)
+    add_phase(incident, NOW + timedelta(seconds=46), Incident.EFFECT_AT_RISK)
+    assert seconds(report_of(node, incidents=[incident], since=since)) == (expected_s, 0, 0, 0)
+
+
 def test_journal_has_the_outage_of_an_unobserved_failover():
     assert seconds(report_of(Recorder(), history=[failover(9, 3)])) == (3, 0, 0, 97)
 
@@ -140,6 +153,11 @@ def test_full_journal_begins_with_its_oldest_record():
 
 NOT_DURABLE = Condition(type=Condition.TYPE_DURABLE, status=Condition.STATUS_UNKNOWN)
 OBSERVED = Condition(type=Condition.TYPE_FAILOVER_READY, status=Condition.STATUS_FALSE, reason="policy", accepted="yes")
+WITHOUT_FAILOVER = ("recoveries-off", "paused", "brake", "privileges-missing", "anti-flapping", "no-fencing-hook")
+
+
+def not_ready(reason):
+    return Condition(type=Condition.TYPE_FAILOVER_READY, status=Condition.STATUS_FALSE, reason=reason)
 
 
 @pytest.mark.parametrize(
@@ -151,10 +169,13 @@ OBSERVED = Condition(type=Condition.TYPE_FAILOVER_READY, status=Condition.STATUS
         ({}, {"io_state": ThreadState.OFF}, DEGRADED),
         ({"conditions": [NOT_DURABLE]}, {}, WORKS | State.UNPROTECTED),
         ({"conditions": [OBSERVED]}, {}, WORKS | State.UNPROTECTED),
+        *(({"conditions": [not_ready(reason)]}, {}, WORKS | State.UNPROTECTED) for reason in WITHOUT_FAILOVER),
+        ({"conditions": [not_ready("hook-check-failed")]}, {}, WORKS),
         ({"story": Story(writes=Story.WRITES_CLOSED)}, {}, FAILS),
         ({"story": Story(writes=Story.WRITES_UNKNOWN)}, {}, State.UNKNOWN),
     ],
 )
 def test_state_follows_from_health(facts, of_replica, expected):
     health = ClusterHealth(**{"primary": str(P), "story": Story(writes=Story.WRITES_WORK), **facts})
-    assert classify_cluster(health, [primary(), replica("a", **{"io_state": ThreadState.ON, **of_replica})]) == expected
+    members = [primary(), replica("a", **{"io_state": ThreadState.ON, **of_replica})]
+    assert state_of_effect(classify_effect(health, members)) == expected

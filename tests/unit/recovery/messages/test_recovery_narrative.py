@@ -13,18 +13,15 @@ from services.ctl.text import plain
 from services.ctl.views.cluster import last_promotion_lines
 from services.ctl.views.recoveries import recoveries_lines, result_lines, summary_lines
 from services.gateway.console.rows import recovery_row
-from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.integrations.notifications.messages import of_recovery
-from services.recovery.integrations.notifications.notifier import Notifier
 from services.recovery.integrations.notifications.targets import Severity
 from services.recovery.integrations.reporter import Reporter
 from services.recovery.messages import convert
-from services.shared.registry.policy import Policy
 from services.shared.runtime.telemetry.metrics import Metrics
 from services.shared.topology.gtid import abbreviated
 from services.shared.topology.key import InstanceKey
@@ -102,9 +99,8 @@ def test_an_outage_has_one_duration(seconds, words):
 )
 def test_lost_transactions_are_counted(loss, words, lost, unknown):
     shown, metrics, state = Screens(loss=loss), Metrics(), NodeState()
-    notifier = Notifier(tuple, ("", ""), None, lambda: True)
 
-    Reporter("node1", state, Policies(state, Policy()), metrics.meter("recovery"), None, notifier).ended(shown.record)
+    Reporter("node1", state, metrics.meter("recovery"), None).ended(shown.record)
 
     assert f"primacy_recovery_transactions_lost_total {lost}.0" in metrics.text().decode()
     assert f"primacy_recovery_losses_unknown_total {unknown}.0" in metrics.text().decode()

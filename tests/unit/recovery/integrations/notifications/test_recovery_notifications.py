@@ -6,25 +6,16 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.recovery.v1.health_pb2 import FleetHealth
 
-from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.operations import SetReadOnly
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import PhaseTiming, Recovery, derive_trace_ids
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.health.verdict import build_cluster_health, build_problem
 from services.recovery.integrations.notifications.messages import (
-    current_events,
-    of_blocked,
-    of_lost_quorum,
     of_recovery,
 )
 from services.recovery.integrations.notifications.targets import Notification, Severity, Target
 from services.recovery.integrations.traces.spans import trace_headers, trace_of
-from services.shared.advice.advice import by_hand
-from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
 START = datetime(2026, 12, 24, 3, 0, 0, tzinfo=UTC)
@@ -131,79 +122,9 @@ def test_severity_follows_the_outcome(recovery: Recovery, severity: Severity, pa
     assert part in told.lines
 
 
-def test_no_message_about_changes_that_an_operator_makes_step_by_step() -> None:
-    assert of_recovery(replace(FAILOVER, kind=RecoveryKind.TOPOLOGY_CHANGE), HOUR) is None
-
-
-BLOCKED = BlockedFinding(
-    "c1", OLD, "DeadMaster", BlockerKind.DOWNTIME, "the cluster is in downtime", by_hand("end the downtime"), START
-)
-FINDING = Finding("c1", "shop", OLD, FindingKind.DEAD_PRIMARY, actionable=True, detect_time=START)
-
-
-def test_message_about_a_blocked_recovery_says_how_to_unblock_it() -> None:
-    told = of_blocked(BLOCKED, FINDING)
-    assert told.title == "shop: db1:3306 has failed, and NOTHING IS DONE: the recovery is blocked"
-    assert told.lines[2].startswith("To do: end the downtime.")
-
-
-def alarm(server: str, began: datetime = START, reason: str = "server-down") -> Condition:
-    condition = build_problem(
-        Condition.TYPE_MONITORED, reason, "it does not respond", "start it", InstanceKey.parse(server)
-    )
-    condition.transition_time.FromDatetime(began)
-    return condition
-
-
-def events(
-    recoveries: list[Recovery], blocked: list[BlockedFinding], alarms: list[Condition], now: datetime
-) -> list[str]:
-    clusters = [build_cluster_health("c1", "shop", alarms)] if alarms else []
-    messages = current_events(recoveries, blocked, {OLD: FINDING}, FleetHealth(), clusters, lambda _: HOUR, now)
-    return [notification.event for notification in messages]
-
-
-def test_one_outage_is_one_message_and_a_later_problem_is_another() -> None:
-    alarms = [alarm("db3:3306"), alarm("db1:3306", START, "failover-refused"), alarm("db4:3306", START + HOUR)]
-    assert events([], [], alarms, START + HOUR) == ["server-down db3:3306", "server-down db4:3306"]
-
-
-def test_cause_behind_an_older_one_has_its_own_message() -> None:
-    first = alarm("db3:3306")
-    first.further_causes.extend([alarm("db4:3306"), alarm("db5:3306", START + HOUR)])
-    assert events([], [], [first], START + HOUR) == ["server-down db3:3306", "server-down db5:3306"]
-
-
-def test_loss_of_quorum_reaches_the_targets_of_every_cluster() -> None:
-    fleet = FleetHealth(conditions=[build_problem(Condition.TYPE_QUORUM, "no-quorum", "no leader", "start nodes")])
-    fleet.conditions[0].transition_time.FromDatetime(START)
-    assert of_lost_quorum(fleet, START + timedelta(seconds=3)) is None
-    notification = of_lost_quorum(fleet, START + timedelta(seconds=10))
-    assert notification is not None
-    assert Target("json://a", Severity.CRITICAL, "shop*").wants(notification)
-
-
-@pytest.mark.parametrize(
-    ("blocked", "alarms", "after_s", "told"),
-    [
-        pytest.param([BLOCKED], [], 9, [], id="many-blocks-end-soon"),
-        pytest.param(
-            [BLOCKED], [alarm("db1:3306")], 10, ["blocked db1:3306 downtime"], id="one-message-about-a-server"
-        ),
-        pytest.param([], [alarm("db3:3306")], 10, ["server-down db3:3306"], id="replica"),
-        pytest.param([replace(BLOCKED, blocker=BlockerKind.NOT_LEADER)], [], 99, [], id="the-leader-acts"),
-    ],
-)
-def test_people_are_told_what_lasts(
-    blocked: list[BlockedFinding], alarms: list[Condition], after_s: int, told: list[str]
-) -> None:
-    assert events([], blocked, alarms, START + timedelta(seconds=after_s)) == told
-
-
-def test_alarm_about_a_replaced_primary_is_covered_until_something_new_happens() -> None:
-    soon, later = START + timedelta(seconds=20), START + timedelta(hours=5)
-    assert events([FAILOVER], [], [alarm("db1:3306"), alarm("db1:3306", soon)], soon) == [FAILOVER.recovery_id]
-    assert events([FAILOVER], [], [alarm("db1:3306", later)], later) == ["server-down db1:3306"]
+@pytest.mark.parametrize("kind", [RecoveryKind.TOPOLOGY_CHANGE, RecoveryKind.RECONCILE])
+def test_no_message_about_routine_changes(kind: RecoveryKind) -> None:
+    assert of_recovery(replace(FAILOVER, kind=kind), HOUR) is None
 
 
 def test_targets_choose_by_severity_and_cluster() -> None:

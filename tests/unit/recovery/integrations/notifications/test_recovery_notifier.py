@@ -35,7 +35,7 @@ class Group:
         if self.failures:
             self.failures -= 1
             return "no answer"
-        self.inbox.append(f"{target.name}: {notification.title}")
+        self.inbox.append(f"{target.name}: {notification.title}" + " (resolves)" * notification.resolves)
         return ""
 
     def node(self, *, leads: bool = True) -> Notifier:
@@ -47,7 +47,7 @@ async def running(notifier: Notifier, events: Iterable[Notification] = ()) -> As
     def current() -> Iterable[Notification]:
         return events
 
-    tasks = [asyncio.ensure_future(each) for each in (notifier.run(), notifier.watch(current, lambda: None, 0, 0.001))]
+    tasks = [asyncio.ensure_future(each) for each in (notifier.run(), notifier.watch(current, tuple, 0, 0.001))]
     yield
     for task in tasks:
         task.cancel()
@@ -126,3 +126,32 @@ async def test_problem_that_lasts_is_reported_once_and_one_that_returns_later_ag
     assert not group.inbox
     async with running(group.node(), [EVENT]):
         await eventually(lambda: len(group.inbox) == 2, within=5)
+
+
+PAGE = replace(EVENT, event="inc-1 1", incident_id="inc-1")
+EASED = replace(PAGE, severity=Severity.WARNING, title="eased", event="inc-1 2", resolves_above=Severity.WARNING)
+ENDED = replace(PAGE, severity=Severity.INFO, title="ended", event="inc-1 resolved", resolves_above=0)
+
+
+async def test_incident_is_resolved_once_for_each_target_that_was_told_of_it() -> None:
+    pager, other_team = Target("pager://secret", Severity.CRITICAL), Target("mailto://secret", Severity.INFO, "mall")
+    group = Group(targets=(pager, SLACK, other_team))
+    async with running(notifier := group.node()):
+        for notification in (replace(ENDED, incident_id="inc-0", event="inc-0 resolved"), PAGE, EASED, ENDED, ENDED):
+            notifier.send(notification)
+        await eventually(lambda: "slack: ended (resolves)" in group.inbox, within=5)
+    assert sorted(group.inbox, key=lambda line: line[0]) == [
+        *("pager: db1 has failed", "pager: eased (resolves)"),
+        *("slack: db1 has failed", "slack: eased", "slack: ended (resolves)"),
+    ]
+
+
+async def test_next_leader_resolves_what_the_former_one_has_opened() -> None:
+    group = Group(targets=(SLACK,))
+    async with running(group.node(), [PAGE]):
+        await eventually(lambda: group.log, within=5)
+    async with running(group.node(), [ENDED]):
+        await eventually(lambda: len(group.log) == 2, within=5)
+    async with running(group.node(), [ENDED]):
+        await rounds()
+    assert group.inbox == ["slack: db1 has failed", "slack: ended (resolves)"]

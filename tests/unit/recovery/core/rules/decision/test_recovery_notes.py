@@ -123,9 +123,7 @@ def test_rollback_starts_the_channel_that_a_freeze_has_found() -> None:
 
 @pytest.mark.parametrize(("process", "is_kept"), [(1_000, True), (2_000, False), (0, False)])
 def test_restored_evidence_of_a_read_only_start_ends_with_a_restart(process: int, is_kept: bool) -> None:
-    servers = [
-        replace(server, reading=READ, process=process) for server in (mariadb_primary(), mariadb_replica("a"))
-    ]
+    servers = [replace(server, reading=READ, process=process) for server in (mariadb_primary(), mariadb_replica("a"))]
     restored = [
         MemberRecord(server.server_uuid, server.key, Role.REPLICA, process=1_000, starts_read_only=True)
         for server in servers
