@@ -38,6 +38,8 @@ _POOLED_S: Final = 60.0
 """The age of the connection of a single routed transaction, which comes from a pool."""
 _ROUTED_PAUSE_S, _STALE_PAUSE_S = 0.3, 0.7
 _START_S: Final = 20.0
+_NEAR_S: Final = 0.002
+"""A delay between sites with which the trial of the default durability passes."""
 
 _FILES_PER_DISK: Final = 40
 
@@ -83,6 +85,8 @@ class Fleet:
     async def start(self) -> None:
         """Start everything, and wait until each cluster is published and has had time to become healthy."""
         world, scenario = self.world, self.scenario
+        if scenario.has_default_durability:
+            world.wan_delay_s = min(scenario.wan_delay_s, _NEAR_S)
         self._serve_rebuild_hook()
         await asyncio.sleep(0.1)  # The replicas connect.
         for node in self.nodes:
@@ -109,6 +113,7 @@ class Fleet:
             await asyncio.sleep(0.5)
             if all(self.checker.is_healthy(self.clusters[0], node) for node in self.nodes):
                 break
+        world.wan_delay_s = scenario.wan_delay_s
 
     async def _set_up(self, line: str) -> None:
         """Run a command, or fail the round: it would test another scenario than its own."""

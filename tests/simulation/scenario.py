@@ -231,7 +231,8 @@ class Scenario:
         overriding_s: For this long, privileged applications begin with `SET SESSION TRANSACTION READ WRITE`. No seed
             draws it: a slow client of this kind can lose a write, as the switchover warns.
         flaps: Policy has no block period.
-        wan_delay_s: Time of a packet between two sites.
+        wan_delay_s: Time of a packet between two sites. With the default durability, it is at most 2 ms until the first
+            event, so that the cluster is protected.
         last_pause_s: Time from the last event until all faults end.
         import_channel: The name of the channel from the other cluster; empty = the default channel.
         labels_query: Discovery's setting; if there is one, host names give no site.

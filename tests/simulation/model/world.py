@@ -72,7 +72,7 @@ class World:
         self.copy_s = copy_s
         self._seed = seed
         self._stream_counts: Counter[str] = Counter()
-        self._wan_delay_s = wan_delay_s
+        self.wan_delay_s = wan_delay_s
         self._cuts: Counter[str | tuple[str, str]] = Counter()
         self._waiting: dict[asyncio.Future[bool], Callable[[], object]] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -173,7 +173,7 @@ class World:
         return "server" if any(server.host == host for server in self.servers) else host.partition(".")[0]
 
     def least_delay_s(self, host: str, peer: str) -> float:
-        return _LAN_S + (0 if self.sites.get(host) == self.sites.get(peer) else self._wan_delay_s)
+        return _LAN_S + (0 if self.sites.get(host) == self.sites.get(peer) else self.wan_delay_s)
 
     @contextmanager
     def cut(self, what: str | tuple[str, str]) -> Iterator[None]:
