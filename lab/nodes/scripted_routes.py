@@ -6,6 +6,7 @@ import time
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any, Final
+from uuid import UUID
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
@@ -28,6 +29,7 @@ class RoutingNode(ScriptedNode):
         unreachable: Servers that this node cannot probe.
         read_only: Servers that it finds read-only.
         addresses: Where it has verified servers, if not at `HOST`.
+        displaced: For a server, the one at whose endpoint it responds too.
         leader_lost_at: Monotonic time since which it has had no leader; None = it has one.
     """
 
@@ -37,6 +39,7 @@ class RoutingNode(ScriptedNode):
         self.unreachable: set[int] = set()
         self.read_only: set[int] = set()
         self.addresses: dict[int, str] = {}
+        self.displaced: dict[int, int] = {}
         self.leader_lost_at: float | None = None
         self._host, self._primary, self._epoch = host, ports[0], 1
         self._writes_closed = False
@@ -68,7 +71,7 @@ class RoutingNode(ScriptedNode):
     def _primaries(self) -> primary_pb2.WatchPrimariesResponse:
         endpoint = f"{self._host}:{self._primary}"
         primary = primary_pb2.Primary(cluster_id="c1", alias=CLUSTER, endpoint=endpoint, epoch=self._epoch)
-        primary.writes_closed = self._writes_closed
+        primary.writes_closed, primary.server_uuid = self._writes_closed, str(UUID(int=self._primary))
         return primary_pb2.WatchPrimariesResponse(changed=[primary], staleness=self._staleness())
 
     def _progress(self, method: Method) -> Message:
@@ -87,6 +90,9 @@ class RoutingNode(ScriptedNode):
         snapshot.snapshot_time.GetCurrentTime()
         for port in self.ports:
             member = snapshot.instances.add(endpoint=f"{self._host}:{port}", read_only=port in self.read_only)
+            member.server_uuid = str(UUID(int=port))
+            if port in self.displaced:
+                member.other_endpoints.append(f"{self._host}:{self.displaced[port]}")
             if port in self.unreachable:
                 member.reading.first_missed_time.CopyFrom(snapshot.snapshot_time)
             else:

@@ -18,7 +18,7 @@ import grpc
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
 
-from services.gateway.addresses import routed_address
+from services.gateway.addresses import find_displacing_replica, routed_address
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.evidence import Evidence, evidence_about, has_other_writer, is_safe_to_keep, list_members_to_probe
 from services.gateway.quorum import QuorumCheck
@@ -93,6 +93,8 @@ class ClusterFollower:
         self.down: DownPrimary | None = None
         self._down_at = self._read_at = float("-inf")
         self._addresses: dict[str, str] = {}
+        self._displaced_epoch: int | None = None
+        """The epoch of the primary at whose address the last reading shows a replica; None = it shows none."""
         self.doubt = ""
         self.evaluated = asyncio.Event()
         self.used_at = self._created_at = self._began_at = monotonic_s()
@@ -121,7 +123,8 @@ class ClusterFollower:
         now = monotonic_s()
         is_probed = primary.epoch == self._primary.epoch
         has_leader = self._contact_left_s() > 0
-        if self._directory.is_replaced(primary):
+        is_displaced = primary.epoch == self._displaced_epoch and now < self._read_at + _ADDRESSES_VALID_S
+        if is_displaced or self._directory.is_replaced(primary):
             return Standing.REPLACED if has_leader else Standing.ABANDONED
         if is_probed and self._withdrawn:
             return Standing.DOUBTFUL
@@ -204,9 +207,15 @@ class ClusterFollower:
         verdicts = readiness_for_reads(snapshot.instances, None if primary is None else primary.key)
         self.readiness = {endpoint: verdicts[server.key] for endpoint, server in servers.items()}
         addresses = {endpoint: routed_address(server) for endpoint, server in servers.items()}
-        if addresses != self._addresses:
+        displacing = find_displacing_replica(self._primary, servers.values())
+        displaced_epoch = None if displacing is None else self._primary.epoch
+        if displacing is not None and displaced_epoch != self._displaced_epoch:
+            log.warning(
+                "gateway.primary_displaced", extra={"primary": self._primary.endpoint, "replica": str(displacing.key)}
+            )
+        if (addresses, displaced_epoch) != (self._addresses, self._displaced_epoch):
             self._directory.notify_change()
-        self._addresses, self._read_at = addresses, now
+        self._addresses, self._displaced_epoch, self._read_at = addresses, displaced_epoch, now
         self.down = None if primary is None else down_primary(primary, servers.values())
         policy = self._directory.policy_of(self._primary)
         self._is_safe_to_keep = primary is not None and is_safe_to_keep(primary, servers.values(), policy)

@@ -53,6 +53,7 @@ class PublishedPrimary:
     endpoint: str
     epoch: int
     writes_closed: bool = False
+    server_uuid: str = ""
 
 
 class DirectoryFollower:
@@ -178,7 +179,12 @@ class DirectoryFollower:
         }
         primaries = {
             primary.cluster_id: PublishedPrimary(
-                primary.cluster_id, primary.alias, plain(primary.endpoint), primary.epoch, primary.writes_closed
+                primary.cluster_id,
+                primary.alias,
+                plain(primary.endpoint),
+                primary.epoch,
+                primary.writes_closed,
+                primary.server_uuid,
             )
             for primary in self._by_id.values()
         }

@@ -332,6 +332,19 @@ async def test_sessions_are_closed_only_when_their_server_has_another_address(so
         await site.writer.close()
 
 
+async def test_writes_leave_an_address_at_which_a_replica_responds() -> None:
+    async with _site() as site:
+        primary, replica, _ = site.servers
+        node = site.nodes[0]  # The other one has not seen it yet.
+        node.unreachable.add(primary)
+        node.displaced[replica] = primary
+        await site.writer.moves_to(None)
+        await site.reader.moves_to(replica)
+        node.unreachable.clear()
+        node.displaced.clear()
+        await site.writer.moves_to(primary)
+
+
 async def test_older_epoch_is_accepted_from_a_group_that_was_created_anew() -> None:
     async with _site() as site:
         for server, epoch in ((site.servers[1], 7), (site.servers[0], 2)):
