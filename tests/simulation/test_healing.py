@@ -216,3 +216,21 @@ def test_cooldown_blocks_only_a_failover_that_may_lose_writes() -> None:
         assert re.search(r"blocks an automatic failover that may lose writes for \d+ more minutes", status(fleet))
 
     run(script, "p@dc1 -> r1@dc2 r2@dc3 r3@dc3", node_count=1)
+
+
+def test_rebuild_waits_for_the_call_of_its_hook_that_a_failover_has_left_running() -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, fleet.world.copy_s = fleet.clusters[0], 15
+        former = cluster.rightful
+        await return_with_surplus(fleet)
+        assert roles(fleet)["p"] == "copying"
+        cluster.rightful.kill()
+        fleet.checker.on_fault()
+        assert await fleet.world.until(lambda: roles(fleet)["p"] == "replica", 600)
+        assert [rebuild.state.value for rebuild in recoveries(fleet, RecoveryKind.REBUILD)] == [
+            "cancelled",
+            "succeeded",
+        ]
+        assert former.copies == [True, True]
+
+    run(script, "p@dc1 -> r1@dc2 r2@dc3 r3@dc3", STRICT, Flavor.MARIADB, node_count=1)

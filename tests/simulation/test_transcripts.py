@@ -18,7 +18,7 @@ from tests.simulation.fleet import Fleet
 from tests.simulation.model.session import Account, connect
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Scenario, draw
-from tests.simulation.transcript import DIRECTORY, Transcript, masked, output_of, paths
+from tests.simulation.transcript import Transcript, masked, output_of, paths
 
 _QUICK_EVERY: Final = 10
 """`make test` plays every tenth transcript with one node and no known fault, and `make test-full` the others."""
@@ -51,16 +51,6 @@ def test_a_transcript_has_its_output_and_no_violation(path: Path) -> None:
         pytest.fail(f"{changes}\n{advice}", pytrace=False)
     if outcome.violations:
         raise KnownFault(outcome.report())
-
-
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the hook is called again while its cancelled call runs")
-def test_rebuild_succeeds_after_a_cancelled_call_of_its_hook() -> None:
-    transcript = Transcript.parse((DIRECTORY / "rebuild_does_not_degrade_for_an_old_reading.txt").read_text())
-
-    lines = output_of(transcript.play()).splitlines()
-
-    ends = [line.rpartition(" ")[2] for line in lines if line.startswith("  rebuild of p.dc1:")]
-    assert ends == ["cancelled", "succeeded"]
 
 
 @pytest.mark.quick

@@ -17,7 +17,7 @@ from services.recovery.controller.backlog import measure_backlog
 from services.recovery.controller.rebuild_hook import why_hook_would_fail
 from services.recovery.controller.with_agents import complete_fence, prepare_fence, write_option_file
 from services.recovery.core.model.errors import GivenUp
-from services.recovery.core.model.hooks import HookCall
+from services.recovery.core.model.hooks import HookCall, RunProgram
 from services.recovery.core.model.operations import WaitForClients, WriteOptionFile
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.servers.copies import BY_AGENTS
@@ -39,6 +39,7 @@ from services.recovery.core.procedures.safety.earlier_settings import build_stat
 from services.recovery.core.rules.decision.notes import build_publication_notes
 from services.recovery.ports import CallHook
 from services.shared.registry.items import author
+from services.shared.topology.key import InstanceKey
 
 if TYPE_CHECKING:
     from services.recovery.controller.runner import RecoveryRunner
@@ -179,12 +180,15 @@ async def check_backlog(command: BacklogCommand, _: LeaseGuard, runner: Recovery
 
 
 async def prepare(command: Command, guard: LeaseGuard, runner: RecoveryRunner) -> StepResult:
-    """Prepare a rebuild. If the `rebuild` hook is to make the copy, also run its check."""
+    """Prepare a rebuild. If the `rebuild` hook is to make the copy, await its last call, and run its check."""
     step, prepared = command.step, await run_on_server(command, guard, runner)
     if step.subject in ("", BY_AGENTS) or not prepared.done or runner.cancelled:
         return prepared
 
     async def check_hook() -> StepResult:
+        if (earlier_call := runner.node.state.rebuild_calls.get(runner.recovery.failed)) is not None:
+            runner.node.executor.release([runner.recovery.failed])  # That call restarts the server.
+            await _await_rebuild_call(earlier_call, runner)  # Two restores of one server would destroy each other.
         servers = filter(None, (step.instance, step.source))
         if reason := await why_hook_would_fail(runner.node, runner.recovery.cluster_id, servers):
             return StepResult(step.number, StepState.FAILED, error=f"{reason}; nothing was changed")
@@ -228,16 +232,41 @@ async def copy_by_hook(command: CopyByHookCommand, guard: LeaseGuard, runner: Re
     """
     node, server = runner.node, command.instance
 
+    async def call_and_unpin(key: InstanceKey) -> StepResult:
+        result = await node.side_effects.run_hook(command, guard)
+        await node.unpin(key)  # MySQL generates new keys in a restored data directory.
+        return result
+
     async def replace_data() -> StepResult:
         assert server is not None
         if runner.cancelled:
             return build_skipped_copy_result(command.step.number, runner.cancelled)
         node.executor.release([server.key])  # The hook restarts the server.
         before = await node.executor.data_fingerprint(server)
-        result = await node.side_effects.run_hook(command, guard)
-        await node.unpin(server.key)  # MySQL generates new keys in a restored data directory.
+        call = call_and_unpin(server.key)
+        if isinstance(command.call.hook.action, RunProgram):  # A cancellation kills it.
+            result = await call
+        else:
+            task = node.state.rebuild_calls[server.key] = asyncio.ensure_future(call)
+            await _await_rebuild_call(task, runner)
+            del node.state.rebuild_calls[server.key]
+            result = task.result()
         if not result.done and before is not None and before == await node.executor.data_fingerprint(server):
             return build_skipped_copy_result(result.number, result.error)
         return result
 
     return await runner.unless_cancelled(command.step, replace_data())
+
+
+async def _await_rebuild_call(call: asyncio.Future[StepResult], runner: RecoveryRunner) -> None:
+    """Wait for the end of a call of a remote `rebuild` hook. If the rebuild is preempted, leave the call open.
+
+    The hook may go on with its restore in any case, and only its response shows the next rebuild when that has ended.
+    """
+    try:
+        await asyncio.wait([call])
+    except asyncio.CancelledError:
+        if not runner.is_preempted:
+            call.cancel()
+            await asyncio.wait([call])
+        raise

@@ -154,6 +154,7 @@ class RecoveryRunner:
         self._rollback: asyncio.Future[Recovery] | None = None
         """Gives the callers of `cancel` the recovery once its rollback has begun."""
         self.cancelled = ""
+        self.is_preempted = False
         self._hooks: list[asyncio.Future[StepResult]] = []
         """The running hooks and steps to abort if the recovery is cancelled."""
         self.repointed = asyncio.Event()
@@ -331,6 +332,7 @@ class RecoveryRunner:
         if not (self.cancelled or self.machine.awaits_readings):
             with suppress(TooLateToCancel):
                 self._cancel(by)
+                self.is_preempted = True
 
     def note_return(self, former: Instance) -> None:
         """Notify the running recovery that a former primary accepts writes again, so that it can fence that server."""

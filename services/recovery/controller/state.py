@@ -33,6 +33,7 @@ from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
 from services.recovery.core.procedures.safety.degradation import compute_stall_time
 from services.recovery.core.procedures.safety.loss_bounds import choose_previous_reading
@@ -130,6 +131,8 @@ class NodeState:
     recovery_events: Counter[str] = field(default_factory=Counter)
     renewals: Counter[str] = field(default_factory=Counter)
     unrecorded: dict[InstanceKey, MemberRecord] = field(default_factory=dict)
+    rebuild_calls: dict[InstanceKey, asyncio.Future[StepResult]] = field(default_factory=dict)
+    """By server, the call of a remote `rebuild` hook that runs, or whose rebuild was cancelled."""
     synced: set[str] = field(default_factory=set)
     on_begin: Callable[[JournalRecord], None] = lambda _: None
     on_end: Callable[[JournalRecord], None] = lambda _: None
