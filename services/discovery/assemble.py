@@ -17,7 +17,7 @@ from services.discovery.core.clusters.classification import LAG, Classifiers, sp
 from services.discovery.core.model import StoredTopology
 from services.discovery.core.scheduling.frontier import IgnoreFilters
 from services.discovery.core.topology.naming import Naming
-from services.discovery.group_stream import follow_consensus, follow_pins
+from services.discovery.group_stream import follow_consensus
 from services.discovery.inspection import Inspector
 from services.discovery.peers import PeersInterceptor, learn
 from services.discovery.ports import Clock, History, Prober, ProfileReader, QueryRunner, Resolver, Store
@@ -142,16 +142,11 @@ async def assemble(settings: DiscoverySettings, ports: DiscoveryPorts) -> AsyncI
                 if learns_later:
                     tasks.create_task(_learn_later(app, peers))
                 if endpoint := settings.consensus_endpoint:
-                    directory_read, pins_read = asyncio.Event(), asyncio.Event()
-                    open_channel = steady_channels(ports.open_channel)
-                    tasks.create_task(follow_consensus(endpoint, open_channel, app, directory_read))
-                    if ports.keys is not None:
-                        tasks.create_task(follow_pins(endpoint, open_channel, app, ports.keys, pins_read))
+                    is_read, open_channel = asyncio.Event(), steady_channels(ports.open_channel)
+                    tasks.create_task(follow_consensus(endpoint, open_channel, app, is_read, ports.keys))
                     with suppress(TimeoutError):
                         async with asyncio.timeout(DIRECTORY_WAIT_S):
-                            await directory_read.wait()
-                            if ports.keys is not None:
-                                await pins_read.wait()
+                            await is_read.wait()
                 tasks.create_task(app.run(prober, ports.queries, ports.writes, ports.resolver, ports.profiles))
 
         api = Api(DOMAIN, ERRORS, (SERVICE,), add_servicers, [PeersInterceptor(peers.current), ClockInterceptor()])

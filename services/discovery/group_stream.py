@@ -23,17 +23,33 @@ log = logging.getLogger(__name__)
 
 
 async def follow_consensus(
-    endpoint: str, open_channel: OpenChannel, app: DiscoveryApp, directory_read: asyncio.Event
+    endpoint: str, open_channel: OpenChannel, app: DiscoveryApp, is_read: asyncio.Event, keys: ServerKeys | None = None
 ) -> None:
     """Pass all changes to the app until cancelled.
 
     Args:
         endpoint: The consensus service of this node, `host:port`.
-        directory_read: Set when the app has received the directory.
+        is_read: Set when the app has received the directory, and `keys` the pins.
+        keys: They exchange the pinned keys of servers with the registry.
     """
     known: dict[str, DirectoryEntry] = {}
     versions: dict[str, int] = {}
     lost: set[str] = set()
+    unread = {"directory"} if keys is None else {"directory", "pins"}
+
+    def note_read(part: str) -> None:
+        unread.discard(part)
+        if not unread:
+            is_read.set()
+
+    def take_pins(message: registry_pb2.WatchRegistryResponse, first: bool) -> None:
+        if keys is None:
+            return
+        keys.apply(message, first)
+        if first or any(item.HasField("server_key") for item in (*message.changed, *message.removed)):
+            app.retry_refused_keys()
+        if message.complete:
+            note_read("pins")
 
     def take_registry(registry: Registry) -> None:
         lost.discard("registry")
@@ -54,7 +70,7 @@ async def follow_consensus(
         if changed := [entry for entry in map(entry_of, message.changed) if entry != known.get(entry.cluster_id)]:
             known.update((entry.cluster_id, entry) for entry in changed)
             app.set_directory(changed)
-        directory_read.set()
+        note_read("directory")
 
     def take_recoveries(message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
         lost.discard("journal")
@@ -69,27 +85,11 @@ async def follow_consensus(
 
     async with open_channel(endpoint) as channel, asyncio.TaskGroup() as tasks:
         consensus = ConsensusFollower(channel)
-        tasks.create_task(consensus.follow_registry(take_registry, partial(lose, "registry")))
+        tasks.create_task(consensus.follow_registry(take_registry, partial(lose, "registry"), take_pins))
         tasks.create_task(consensus.follow_clusters(take_clusters, partial(lose, "directory")))
         tasks.create_task(consensus.follow_recoveries(take_recoveries, partial(lose, "journal"), only_closed=True))
-
-
-async def follow_pins(
-    endpoint: str, open_channel: OpenChannel, app: DiscoveryApp, keys: ServerKeys, pins_read: asyncio.Event
-) -> None:
-    """Exchange the pinned keys of servers with the registry until cancelled; set `pins_read` when it has them."""
-
-    def take(message: registry_pb2.WatchRegistryResponse, first: bool) -> None:
-        keys.apply(message, first)
-        if first or any(item.HasField("server_key") for item in (*message.changed, *message.removed)):
-            app.retry_refused_keys()
-        if message.complete:
-            pins_read.set()
-
-    async with open_channel(endpoint) as channel, asyncio.TaskGroup() as tasks:
-        # `follow_consensus` logs the loss of the same stream.
-        tasks.create_task(ConsensusFollower(channel).follow_registry_items(take, lambda problem: None))
-        tasks.create_task(keys.run(PinStore(channel, "discovery")))
+        if keys is not None:
+            tasks.create_task(keys.run(PinStore(channel, "discovery")))
 
 
 def changed_in(records: Iterable[journal_pb2.RecoveryRecord]) -> frozenset[InstanceKey]:

@@ -75,12 +75,23 @@ class ConsensusFollower:
         request = registry_pb2.WatchRegistryRequest()
         await self._follow(self._registry.WatchRegistry, request, take, lose, has_calendar_times=True)
 
-    async def follow_registry(self, take: Callable[[Registry], None], lose: Lose) -> NoReturn:
-        """Pass the complete registry to `take` whenever its stream has been opened, and after each change."""
+    async def follow_registry(
+        self,
+        take: Callable[[Registry], None],
+        lose: Lose,
+        take_message: Take[registry_pb2.WatchRegistryResponse] | None = None,
+    ) -> NoReturn:
+        """Pass the complete registry to `take` whenever its stream has been opened, and after each change.
+
+        Args:
+            take_message: Gets each message first, for the items that a `Registry` does not keep.
+        """
         registry, is_changed = Registry(), False
 
         def take_items(message: registry_pb2.WatchRegistryResponse, first: bool) -> None:
             nonlocal registry, is_changed
+            if take_message is not None:
+                take_message(message, first)
             is_changed = is_changed or first or registry.is_changed_by(message)
             registry = registry.after(message, first=first)
             if message.complete and is_changed:
