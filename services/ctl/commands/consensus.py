@@ -25,6 +25,7 @@ from services.ctl.session import CommandSession
 from services.ctl.text import line, strong
 from services.ctl.views.upgrade import list_protection_changes
 from services.shared.group_version import MAX_GROUP_VERSION
+from services.shared.narration.causes import list_causes
 from services.shared.runtime.clock import wall_now
 lazy from services.ctl.views.consensus import (
     changed_lines,
@@ -132,7 +133,7 @@ async def _disk_warnings(suite: Suite) -> list[str]:
         health = await suite.first(call, await suite.current() or suite.nodes)
     except CtlError:
         return []
-    causes = (cause for condition in health.fleet.conditions for cause in (condition, *condition.further_causes))
+    causes = list_causes(health.fleet.conditions)
     return [cause.evidence for cause in causes if cause.reason == "node-disk-nearly-full"]
 
 

@@ -5,6 +5,8 @@ from typing import Final
 
 from primacy.recovery.v1.health_pb2 import ClusterHealth
 
+from services.shared.narration.causes import list_causes
+
 _EFFECTS: Final = {
     "starts-writable": "is no longer failed over without its agent while such a server is the primary",
     "not-flushed": "gets a flush to disk at each commit, which slows commits",
@@ -15,10 +17,8 @@ _EFFECTS: Final = {
 def list_protection_changes(clusters: Iterable[ClusterHealth]) -> Iterator[str]:
     """Yield one sentence for each change of a cluster, with its remedy if the change takes protection away."""
     for cluster in clusters:
-        causes = (cause for condition in cluster.conditions for cause in (condition, *condition.further_causes))
-        for cause in causes:
+        for cause in list_causes(cluster.conditions):
             if cause.reason not in _EFFECTS:
                 continue
-            because = cause.evidence.partition(", because ")[2] or cause.evidence
             remedy = f". To do: {cause.advice.text}" if cause.reason == "starts-writable" else ""
-            yield f"{cluster.name}: {because}. After the upgrade, the cluster {_EFFECTS[cause.reason]}{remedy}"
+            yield f"{cluster.name}: {cause.evidence}. After the upgrade, the cluster {_EFFECTS[cause.reason]}{remedy}"

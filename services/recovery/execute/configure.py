@@ -28,7 +28,7 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.servers.positions import has_applied_relay_log, has_received
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.model.steps.command import StepResult
-from services.recovery.core.procedures.safety.default_durability import FOR_THE_DISK
+from services.recovery.core.procedures.safety.default_durability import DISTANT_REPLICAS, SLOW_DISK
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.interpreter import await_replicating
@@ -170,7 +170,9 @@ def _time_commits(work: AnyWork, trial: TimeCommits, usual_s: float | None) -> N
         if usual_s is None or commit_s - usual_s <= trial.max_wait.total_seconds():
             return
     limit = f"each commit would wait more than {trial.max_wait.total_seconds() * 1000:g} ms"
-    raise StepFailed(f"{limit} {FOR_THE_DISK if is_replica_near else 'for a replica'}")
+    if is_replica_near:
+        raise StepFailed(f"{limit} for the disk", outcome=SLOW_DISK)
+    raise StepFailed(f"{limit} for a replica", outcome=DISTANT_REPLICAS)
 
 
 def _time_commit(work: AnyWork) -> float:

@@ -66,13 +66,17 @@ class StepFailed(Exception):
     Attributes:
         remaining: The operations that were not completed, first the refused one.
         refusal: The error of the server, if there was one.
+        outcome: A constant by which later decisions recognize this failure.
     """
 
-    def __init__(self, error: str, remaining: Iterable[Operation] = (), refusal: MysqlError | None = None) -> None:
+    def __init__(
+        self, error: str, remaining: Iterable[Operation] = (), refusal: MysqlError | None = None, *, outcome: str = ""
+    ) -> None:
         super().__init__(error)
         self.error = error
         self.remaining = tuple(remaining)
         self.refusal = refusal
+        self.outcome = outcome
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,7 +321,8 @@ class Work[CommandT_co: Command]:
     def result_of(self, failed: StepFailed) -> StepResult:
         """Return the result of a failure, which says if the server still completes a stop."""
         is_pending = isinstance(failed.refusal, StillStopping) and isinstance(failed.remaining[0], StopReplica)
-        return replace(self.failed(failed.error, failed.remaining), outcome=STOP_PENDING if is_pending else "")
+        outcome = STOP_PENDING if is_pending else failed.outcome
+        return replace(self.failed(failed.error, failed.remaining), outcome=outcome)
 
     def later(self, failed: StepFailed) -> StepResult:
         """Return the result that postpones the step if replication has not stopped yet; otherwise raise the error."""

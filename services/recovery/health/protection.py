@@ -9,11 +9,12 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.model import advised
 from services.recovery.core.model.cluster.situation import Situation
-from services.recovery.core.model.operations import InstallSemiSync, TimeCommits
+from services.recovery.core.model.operations import InstallSemiSync
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.procedures.safety.default_durability import (
-    FOR_THE_DISK,
+    DISTANT_REPLICAS,
+    SLOW_DISK,
     Obstacle,
     find_obstacle,
     needs_no_protection,
@@ -100,13 +101,13 @@ def _find_failed_trial(history: Sequence[Recovery]) -> Obstacle | None:
     step = next((step for step in steps if step.state is StepState.FAILED), None)
     if step is None:
         return None
-    if step.get_operations(TimeCommits) and step.error.endswith(FOR_THE_DISK):
+    if step.outcome == SLOW_DISK:
         remedy = by_hand(
             f"give {step.instance} a faster disk, or accept the delay with"
             " `primacy policy set CLUSTER --durability strict --degrade-after 5s --reason WHY`"
         )
         return Obstacle(step.error, remedy)
-    if step.get_operations(TimeCommits) and step.error.endswith("for a replica"):
+    if step.outcome == DISTANT_REPLICAS:
         return Obstacle(step.error, by_hand(f"add a replica in the site of {step.instance}"))
     if step.get_operations(InstallSemiSync):
         cause = f"the semi-sync plugins could not be installed on {step.instance}"

@@ -18,6 +18,6 @@ def test_only_clusters_that_change_are_listed():
         ClusterHealth(name="logs", conditions=[unflushed]),
     ]
     shop, logs = list_protection_changes(clusters)
-    assert shop.startswith("shop: db1:3306 may start writable. After the upgrade, the cluster is no longer failed over")
+    assert shop.startswith(f"shop: {writable.evidence}. After the upgrade, the cluster is no longer failed over")
     assert shop.endswith("To do: roll it")
-    assert logs.startswith("logs: db7:3306 does not flush. After the upgrade, the cluster gets a flush")
+    assert logs.startswith(f"logs: {unflushed.evidence}. After the upgrade, the cluster gets a flush")

@@ -18,6 +18,7 @@ from primacy.recovery.v1.health_pb2 import ClusterHealth, ReplicaVerdict
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.narration.causes import list_causes
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Mode, Policy
 from services.shared.topology.key import InstanceKey
@@ -60,7 +61,7 @@ def why_unsettled(
         return "a server is in downtime"
     if health is None or not health.conditions:
         return "its health is not known"
-    causes = (cause for condition in health.conditions for cause in (condition, *condition.further_causes))
+    causes = list_causes(health.conditions)
     if any(cause.reason == _COOLDOWN for cause in causes):  # A second failure at home would then be an outage.
         return "the failover cooldown has not ended"
     problems = (

@@ -29,8 +29,10 @@ from services.shared.topology.server import SemiSync
 
 MAX_COMMIT_WAIT: Final = timedelta(milliseconds=5)
 """The most that the default adds to a commit. With a replica 50 ms away, one hot row takes 17 commits a second."""
-FOR_THE_DISK: Final = "for the disk"
-"""The end of the error of a trial that has failed because of the flushes."""
+SLOW_DISK: Final = "the disk is too slow"
+"""The outcome of a trial that has failed because of the flushes."""
+DISTANT_REPLICAS: Final = "no replica is near enough"
+"""The outcome of a trial that has failed because of the wait for a replica."""
 _TRIAL_TIMEOUT: Final = 4 * MAX_COMMIT_WAIT
 """The semi-sync timeout during the trial, and so the longest delay that the trial causes for an application."""
 
