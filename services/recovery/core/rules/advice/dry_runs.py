@@ -37,8 +37,8 @@ from services.shared.advice.advice import (
 )
 from services.shared.mysql.extra_transactions import Same
 from services.shared.registry.durability import NO_FALLBACK
-from services.shared.registry.items import Scope
-from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, Mode
+from services.shared.registry.items import Registry, Scope, scopes_of
+from services.shared.registry.policy import DEFAULT_DEGRADE_AFTER, Durability, LossRule, Mode, values_of
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -100,11 +100,11 @@ def get_current_durability(inputs: DecisionInput) -> Durability:
     return Durability.STRICT if timeout is not None and timeout >= NO_FALLBACK else Durability.SEMI_SYNC
 
 
-def build_policy_restore_steps(inputs: DecisionInput, *fields: str) -> tuple[AdviceStep, ...]:
-    """Return the steps that restore policy fields after an option has lowered them."""
+def build_policy_restore_steps(inputs: DecisionInput, *fields: str, **stored: object) -> tuple[AdviceStep, ...]:
+    """Return the steps that restore lowered policy fields: to their present values, or to those in `stored`."""
     if inputs.cluster.policy.has_default_durability and "durability" in fields:  # An explicit `strict` has no delay.
         fields += ("degrade_after",)
-    current_values = {field: getattr(inputs.cluster.policy, field) for field in fields}
+    current_values = {field: getattr(inputs.cluster.policy, field) for field in fields} | stored
     if "durability" in current_values:
         current_values["durability"] = get_current_durability(inputs)
     if not (
@@ -115,14 +115,30 @@ def build_policy_restore_steps(inputs: DecisionInput, *fields: str) -> tuple[Adv
     return WaitUntil("the cluster has a working primary with a replica"), request
 
 
+def find_stored_loss_limit(inputs: DecisionInput, server: InstanceKey) -> dict[str, object]:
+    """Return the fields of a stored rule that limits the loss. Strict durability hides it until that is lowered."""
+    registry = _get_registry(inputs, server)
+    for scope in scopes_of(inputs.cluster.cluster_id):
+        values = values_of(registry.policies[scope]) if scope in registry.policies else {}
+        if values.get("loss_rule") is LossRule.AVAILABILITY_FIRST:
+            break
+        if "loss_rule" in values:
+            return {field: values[field] for field in ("loss_rule", "max_lost_transactions")}
+    return {}
+
+
+def _get_registry(inputs: DecisionInput, server: InstanceKey) -> Registry:
+    # The finding is a placeholder, because only the registry of its gate context is needed.
+    finding = Finding(inputs.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=False)
+    return inputs.gate_context(finding).registry
+
+
 def prepend_mode_change(inputs: DecisionInput, server: InstanceKey, advice: Advice) -> Advice:
     """Return the advice, preceded by a change to the mode `act` if the current mode would refuse its commands."""
     policy = inputs.cluster.policy_of(server)
     if policy.mode is Mode.ACT:
         return advice
-    # The finding is a placeholder, because only the registry of its gate context is needed.
-    finding = Finding(inputs.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=False)
-    (option,) = advise_allowing_changes(policy, inputs.gate_context(finding).registry).options
+    (option,) = advise_allowing_changes(policy, _get_registry(inputs, server)).options
     return advice.after(*option.steps)
 
 

@@ -271,12 +271,9 @@ def _build_loss_acceptance_steps(inputs: DecisionInput, failed: InstanceKey, *pr
     lowering = dry_runs.build_policy_request(inputs, **values).that(gives_up=loss)
     if policy.is_strict and not check:  # Strict implies its loss rule, which must not be stored separately.
         values.pop("loss_rule", None)
-    return [
-        *check,
-        lowering,
-        *promotion,
-        *dry_runs.build_policy_restore_steps(inputs, *values, "max_lost_transactions"),
-    ]
+    stored = dry_runs.find_stored_loss_limit(inputs, failed) if policy.is_strict else {}
+    restoring = dry_runs.build_policy_restore_steps(inputs, *values, "max_lost_transactions", **stored)
+    return [*check, lowering, *promotion, *restoring]
 
 
 def _advise_promoting_stopped_replica(inputs: DecisionInput, action: Action, plan: Plan) -> Advice:
