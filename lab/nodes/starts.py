@@ -1,6 +1,6 @@
-"""Spares tests the restart with which a MariaDB primary shows primacy that it starts read-only.
+"""Spares tests the restart with which a primary of MariaDB or MySQL 5.7 shows primacy that it starts read-only.
 
-Without that evidence, or an agent, a policy that forbids a loss refuses the failover of a MariaDB primary. The lab's
+Without that evidence, or an agent, a policy that forbids a loss refuses the failover of such a primary. The lab's
 primaries take writes before any node runs, so the evidence is written into the record of their cluster instead. How a
 primary really starts is still up to the test: `start("--read-only=ON")`.
 """
@@ -18,10 +18,14 @@ if TYPE_CHECKING:
 
 
 async def record_read_only_starts(node: SuiteNode, *, is_new_group: bool) -> bool:
-    """Record that each MariaDB primary will start read-only; return False if that must be repeated."""
+    """Record that each such primary will start read-only; return False if that must be repeated."""
     instances = await node.instances()
-    mariadb = {key: server for key, server in instances.items() if server.flavor == topology_pb2.FLAVOR_MARIADB}
-    if not mariadb:
+    servers = {
+        key: server
+        for key, server in instances.items()
+        if server.flavor == topology_pb2.FLAVOR_MARIADB or server.version.startswith("5.7")
+    }
+    if not servers:
         return True
     journal = journal_pb2_grpc.JournalServiceStub(node.channel(Service.CONSENSUS))
     watch = journal.WatchClusters(journal_pb2.WatchClustersRequest(), timeout=5)
@@ -33,7 +37,7 @@ async def record_read_only_starts(node: SuiteNode, *, is_new_group: bool) -> boo
     tokens = [lease.fencing_token for lease in status.leases if lease.name == "recovery"]
     for record in records:
         primary = next((member for member in record.members if member.role == topology_pb2.ROLE_PRIMARY), None)
-        server = mariadb.get(record.primary.endpoint)
+        server = servers.get(record.primary.endpoint)
         if primary is None or server is None or primary.starts_read_only:
             continue
         if not tokens:

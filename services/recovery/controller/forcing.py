@@ -15,7 +15,7 @@ import msgspec
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.cluster.situation import Situation
-from services.recovery.core.model.cluster.starts import find_start
+from services.recovery.core.model.cluster.starts import find_start, forgets_read_only
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.agents import AgentFailed, AgentRefused
@@ -138,7 +138,7 @@ class Forcing:
         token = max((record.recovery.fencing_token for record in self._state.records.values()), default=1)
         guard = _OperatorsWord(token, self._has_leader)
         recovery = Recovery(order.order_id, RecoveryKind.DEGRADE, order.cluster_id, primary.key, started_by=order.owner)
-        if primary.read_only and primary.traits.forgets_read_only:  # Making it writable hides how it has started.
+        if primary.read_only and forgets_read_only(primary):  # Making it writable hides how it has started.
             start = find_start(await executor.read(primary, settings=True))
             if start is not None and start.is_read_only:
                 order = await self._update(replace(order, read_only_start=start.process))

@@ -54,7 +54,7 @@ def _list_missing_steps(
 ) -> Iterator[Advice]:
     """Yield the missing steps, the most important first."""
     cluster, servers = situation.cluster, situation.servers
-    if situation.primary.traits.forgets_read_only and situation.policy.has_default_durability:
+    if situation.primary.traits.takes_agent_option_file and situation.policy.has_default_durability:
         for server in servers:
             if str(server.key) not in health.agents:
                 yield by_hand(

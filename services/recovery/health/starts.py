@@ -1,4 +1,4 @@
-"""Reports the MariaDB servers of a strict cluster that may start writable. Pure. See `core/model/cluster/starts.py`."""
+"""Reports the servers of a strict cluster that may start writable. Pure. See `core/model/cluster/starts.py`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.model.cluster.cluster import Cluster
-from services.recovery.core.model.cluster.starts import has_started_writable
+from services.recovery.core.model.cluster.starts import forgets_read_only, has_started_writable
 from services.recovery.core.rules.advice.starts import advise_read_only_start
 from services.recovery.health.group import report_not_ready
 from services.shared.topology.instance import Instance
@@ -23,7 +23,7 @@ def check_starts(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
     writable, unknown = list[Instance](), list[Instance]()
     for member in sorted(cluster.members, key=lambda member: member.key != primary.key):
         server, record = member.instance, cluster.with_next_start(member)
-        if server is None or not server.traits.forgets_read_only or server.downtime or server.reading.has_failed:
+        if server is None or not forgets_read_only(server) or server.downtime or server.reading.has_failed:
             continue
         if cluster.writable_starts.get(server.key):
             writable.append(server)

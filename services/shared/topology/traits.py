@@ -33,8 +33,8 @@ class Traits:
     """It has no server UUID; primacy derives one from the server id and the endpoint."""
     lacks_super_read_only: bool = False
     """`read_only` does not bind its administrators, so a fence also needs `tx_read_only`."""
-    forgets_read_only: bool = False
-    """It has no `SET PERSIST`: only its option file makes it start read-only."""
+    takes_agent_option_file: bool = False
+    """Its agent can keep an option file for it, in place of `SET PERSIST`."""
     discards_relay_log: bool = False
     """With GTIDs, it deletes the relay log when a channel is changed, or starts after both threads were stopped."""
     refuses_replica_ahead: bool = False
@@ -85,7 +85,7 @@ TRAITS: Final[dict[Flavor | None, Traits]] = {
         has_gtid_positions=True,
         lacks_server_uuid=True,
         lacks_super_read_only=True,
-        forgets_read_only=True,
+        takes_agent_option_file=True,
         discards_relay_log=True,
         refuses_replica_ahead=True,
         waits_for_one_replica=True,

@@ -80,15 +80,22 @@ async def changes_of(server, before):
     return {name: (before.get(name), after.get(name)) for name in before | after if before.get(name) != after.get(name)}
 
 
-@pytest.mark.mariadb
-async def test_primary_that_may_start_writable_is_replaced_only_after_the_remedy(lab, tmp_path):
-    p, r = fleet = await deploy(lab, Flavor.MARIADB)
+@both_flavors
+async def test_primary_that_may_start_writable_is_replaced_only_after_the_remedy(lab, tmp_path, flavor):
+    if flavor is Flavor.MARIADB:
+        p, r = fleet = await deploy(lab, flavor)
+    else:
+        plugins = [f"--plugin-load-add=semisync_{side}.so" for side in ("master", "slave")]
+        p, r = fleet = await lab.deploy("p -> r", version="5.7", options=plugins)
     async with suite_of(fleet, tmp_path, records_starts=False) as suite:
         operator = await named_shop(suite, fleet)
+        if flavor is Flavor.MYSQL:  # The lab's 5.7.20 is too old for the default.
+            await operator.run("policy set shop --durability strict --degrade-after 60s --reason test")
         await await_protection(suite)
 
         async def is_failover_decided():
-            return not await is_read_only(r) or "--accept-loss" in await operator.run("status shop --full", code=None)
+            status = " ".join((await operator.run("status shop --full", code=None)).split())
+            return not await is_read_only(r) or "Automatic recovery is blocked" in status
 
         async def commits(crowd):
             count = crowd.count
@@ -181,8 +188,8 @@ async def test_clusters_that_an_upgrade_changes_are_listed_before_it_is_finished
 
         async def lists_both_changes():
             output = await operator.run("node raise-version --plan")
-            assert re.search(rf"shop: {p.endpoint} starts writable.* no longer failed over .* To do: ", output), output
-            assert re.search(r"shop: \S+ does not flush each commit.* slows commits", output), output
+            assert re.search(rf"shop: .* {p.endpoint} starts writable.* no longer failed .* To do: ", output), output
+            assert re.search(r"shop: .* does not flush each commit.* slows commits", output), output
             return True
 
         await soon(lists_both_changes)

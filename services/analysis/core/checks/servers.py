@@ -64,9 +64,7 @@ def set_read_only(subject: Subject) -> tuple[str, ...]:
 
 def _read_only_at_start(subject: Subject) -> Verdict:
     """Every server should start read-only, whatever its role: a failover may have happened while it was down."""
-    if subject.instance.group is not None or not (
-        subject.traits.forgets_read_only or subject.dialect.persists_variables
-    ):
+    if subject.instance.group is not None or subject.instance.is_older_than("8.0"):  # Its variables have no origin.
         return None
     names = _READ_ONLY[:1] if subject.traits.lacks_super_read_only else _READ_ONLY
     starts, variables = _starts_read_only(subject), dict.fromkeys(names, "ON")

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from services.recovery.core.model import sequences
 from services.recovery.core.model.cluster.classify import State
 from services.recovery.core.model.cluster.situation import Situation, describe_unreachable, instance_of
+from services.recovery.core.model.cluster.starts import forgets_read_only
 from services.recovery.core.model.operations import Degrade, SetReadOnly, SetSemiSync
 from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState, make_step
@@ -62,8 +63,8 @@ def _restart_stopped_threads(run: Run) -> Procedure[None]:
 
 
 def _must_read_start(run: Run) -> bool:
-    """Return whether a MariaDB primary may still show that it has started read-only, which the record lacks."""
-    if run.recovery.kind is not RecoveryKind.RESTARTED_PRIMARY or not run.subject.traits.forgets_read_only:
+    """Return whether a primary may still show that it has started read-only, which the record lacks."""
+    if run.recovery.kind is not RecoveryKind.RESTARTED_PRIMARY or not forgets_read_only(run.subject):
         return False
     record = run.cluster.record_at(run.recovery.failed)
     return run.cluster.records_starts and record is not None and not record.starts_read_only

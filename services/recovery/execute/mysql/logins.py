@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, NoReturn
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.model.cluster.starts import Start, find_start
+from services.recovery.core.model.cluster.starts import Start, find_start, forgets_read_only
 from services.recovery.core.model.operations import ExpectPassword
 from services.recovery.core.model.servers.inventory import why_not_cloned
 from services.recovery.core.model.steps.promote import find_stopped_events, move_events_operations
@@ -92,7 +92,7 @@ class _Login(NamedTuple):
         events_grant: The statement that would permit recovery to move scheduled events; empty if it may.
         disabled_events: See `Session.disabled_events`; empty unless it is a primary that may have stopped events.
         has_scheduler: Whether `event_scheduler` is `ON`.
-        start: How a MariaDB server has started, if it still shows that.
+        start: How a server without `SET PERSIST` has started, if it still shows that.
         may_create_users: Whether recovery's account has `CREATE USER`, for a single address.
     """
 
@@ -362,7 +362,7 @@ class LoginChecks:
                 for configured in (credentials.reader, None if credentials.query else credentials.account):
                     if wrong := self._wrong_password(session, server, configured):
                         return wrong
-                start = find_start(read_configuration(session, server)) if session.dialect.mariadb else None
+                start = find_start(read_configuration(session, server)) if forgets_read_only(server) else None
                 rows = session.query(build_replication_users_query(session.dialect), within=_TIMEOUT)[0]
                 refusal = ""
                 if uses_clone_plugin(session.dialect, policy):

@@ -27,6 +27,7 @@ from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, QuerySession, ServerDetails
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.connection import SqlSession
+from services.recovery.execute.mysql.read_only_start import read_start_options
 from services.recovery.execute.mysql.tables import open_memory_tables
 from services.recovery.execute.session import (
     CLONE_PLUGIN,
@@ -263,7 +264,7 @@ _OF_DURABILITY: Final = " WHERE LOWER(VARIABLE_NAME) REGEXP " + literal(
 def read_configuration(session: SqlSession, instance: Instance) -> Instance:
     """Read the settings of the channels and of semi-sync, and the startup options, of a server that was just read."""
     dialect, settings = session.dialect, instance.settings or ServerSettings()
-    with suppress(PrivilegeMissing, StatementFailed):  # MySQL 5.7 has no table of startup options.
+    with suppress(PrivilegeMissing, StatementFailed):
         names = (
             *DURABLE_SETTINGS,
             *POOL_WITHOUT_ADMIN_PORT,
@@ -275,10 +276,16 @@ def read_configuration(session: SqlSession, instance: Instance) -> Instance:
         settings = replace(settings, variables=tuple(f"{name}={value}" for name, value in sorted(values.items())))
         if seconds := values.get(dialect.net_timeout_variable):
             settings = replace(settings, replica_net_timeout=reported_span(int(seconds)))
-        rows = session.query((_AS_STARTED if dialect.mariadb else _PERSISTED) + _OF_DURABILITY)[0]
-        options = (f"{str(row['name']).lower()}={row['value']}" for row in rows if row["value"] is not None)
-        settings = replace(settings, startup_options=tuple(options))
+        settings = replace(settings, startup_options=_read_startup_options(session))
     return read_semi_sync(session, read_settings(session, replace(instance, settings=settings)))
+
+
+def _read_startup_options(session: SqlSession) -> tuple[str, ...]:
+    dialect = session.dialect
+    if not (dialect.mariadb or dialect.persists_variables):
+        return read_start_options(session)
+    (rows,) = session.query((_AS_STARTED if dialect.mariadb else _PERSISTED) + _OF_DURABILITY)
+    return tuple(f"{str(row['name']).lower()}={row['value']}" for row in rows if row["value"] is not None)
 
 
 def read_flushing(session: SqlSession, instance: Instance) -> SavedFlushing:

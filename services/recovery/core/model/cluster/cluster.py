@@ -310,13 +310,13 @@ class Cluster:
 
     @property
     def records_starts(self) -> bool:
-        """Whether the record keeps how MariaDB members start. Only a policy that forbids a loss depends on that."""
+        """Whether the record keeps how members start. Only a policy that forbids a loss depends on that."""
         return self.policy.loss_rule is LossRule.LOSSLESS and self.group_version >= GroupVersion.V0_4
 
     def with_next_start(self, member: Member) -> MemberRecord:
-        """Return a member's record with all that this node knows about whether a MariaDB member starts read-only."""
+        """Return a member's record with all that this node knows about whether it starts read-only."""
         record, server = with_start(member.record, member.reading, self.starts.get(member.key)), member.instance
-        if server is None or not server.traits.forgets_read_only:
+        if server is None or not server.traits.takes_agent_option_file:
             return record
         refutes = bool(self.writable_starts.get(member.key))
         return with_agent_report(record, server, self.option_files.get(member.key), refutes=refutes)

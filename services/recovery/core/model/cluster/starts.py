@@ -1,16 +1,17 @@
-"""Determines whether a MariaDB server will start read-only. Pure.
+"""Determines whether a server without `SET PERSIST` will start read-only. Pure.
 
-A server that starts writable acknowledges commits that no replica has, until primacy fences it. MariaDB has no
-`SET PERSIST`, and shows the startup value of `read_only` only until a statement sets it, as each promotion does. So
-there are two kinds of evidence: the option file that an agent keeps, and a start that a node has observed. The record
-keeps the result, because neither the server nor its agent responds after a power cut. A server without evidence may
-start writable.
+A server that starts writable acknowledges commits that no replica has, until primacy fences it. MariaDB and MySQL 5.7
+show the startup value of `read_only` only until a statement sets it, as each promotion does. So there are two kinds of
+evidence: the option file that an agent keeps for MariaDB, and a start that a node has observed. The record keeps the
+result, because neither the server nor its agent responds after a power cut. A server without evidence may start
+writable.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import MemberRecord
 from services.shared.topology.instance import Instance
@@ -25,9 +26,14 @@ class Start:
     is_read_only: bool
 
 
+def forgets_read_only(server: Instance) -> bool:
+    """Return whether only its option file can make a server start read-only."""
+    return not dialect_of(server).persists_variables
+
+
 def find_start(server: Instance) -> Start | None:
-    """Return how a MariaDB server has started; None if its configuration was not read, or no longer shows that."""
-    options = server.settings.startup_options if server.settings and server.traits.forgets_read_only else ()
+    """Return how such a server has started; None if its configuration was not read, or no longer shows that."""
+    options = server.settings.startup_options if server.settings and forgets_read_only(server) else ()
     values = (option.removeprefix("read_only=") for option in options if option.startswith("read_only="))
     return next((Start(server.process, value != "OFF") for value in values), None)
 

@@ -15,6 +15,7 @@ from typing import Final
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import Situation, describe_unreachable, instance_of, is_absent
+from services.recovery.core.model.cluster.starts import forgets_read_only
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -281,7 +282,7 @@ def _why_unproven(situation: Situation) -> str:
 
 
 def may_return_writable(situation: Situation) -> bool:
-    """Return whether nothing keeps a failed MariaDB primary from taking writes after a restart.
+    """Return whether nothing keeps a failed primary without `SET PERSIST` from taking writes after a restart.
 
     Example:
     1. db1 crashes. db2 has all its transactions, and is promoted.
@@ -289,7 +290,7 @@ def may_return_writable(situation: Situation) -> bool:
     3. Clients that still use db1 commit there until primacy has noticed it. Without the failover, these writes stay.
     """
     cluster, primary = situation.cluster, situation.primary
-    if situation.is_fenced or not primary.traits.forgets_read_only:
+    if situation.is_fenced or not forgets_read_only(primary):
         return False
     if not cluster.records_starts or cluster.group_version < GroupVersion.V0_5:
         return False

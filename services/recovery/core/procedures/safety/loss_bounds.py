@@ -21,6 +21,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.cluster.situation import Situation, is_absent
+from services.recovery.core.model.cluster.starts import forgets_read_only
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.agents import LogOffer, find_search_start
@@ -193,7 +194,7 @@ def bound_by_fence_or_semi_sync(
         *([] if has_ended else [f"it is fenced before its timeout ends at {moment(timeout_time, '%Y-%m-%d %H:%M')}"]),
         "no normal shutdown went unnoticed",
         *(["no KILL QUERY ends a waiting commit"] if primary.traits.completes_killed_commits and not has_ended else []),
-        *([_NO_OPEN_RESTART] if primary.traits.forgets_read_only and not is_last_process else []),
+        *([_NO_OPEN_RESTART] if forgets_read_only(primary) and not is_last_process else []),
     ]
     evidence = f"semi-sync was active (wait count {wait_count}, semi-sync replicas checked: {len(read_replicas)})"
     bound_gtids = received_gtids if shows_waiting_commits(situation) else primary_gtids | received_gtids

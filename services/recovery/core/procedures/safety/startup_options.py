@@ -110,7 +110,7 @@ def _to_legacy_name(option: str) -> str:
 
 def get_writable_option_file(cluster: Cluster, server: Instance) -> OptionFile | None:
     """Return the file that primacy may write for a server through its agent; None: an operator must do that."""
-    return cluster.option_files.get(server.key) if server.traits.forgets_read_only else None
+    return cluster.option_files.get(server.key) if server.traits.takes_agent_option_file else None
 
 
 def is_ended_by_restart(reason: str, cluster: Cluster) -> bool:

@@ -1,4 +1,4 @@
-"""Advises on a MariaDB server that may start writable. Pure. See `core/model/cluster/starts.py`."""
+"""Advises on a server that may start writable. Pure. See `core/model/cluster/starts.py`."""
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.servers.option_files import advise_rolling_restart
@@ -20,7 +20,7 @@ def advise_read_only_start(cluster: Cluster, server: Instance) -> Advice:
             f" `primacy access invite --agent {server.key.host}`"
         )
         lines = by_hand(f"add the lines that `primacy preflight {server.key} --apply` prints to its option file")
-        return agent | lines.then(*roll)
+        return agent | lines.then(*roll) if server.traits.takes_agent_option_file else lines.then(*roll)
     if "read_only" in file.options:
         return by_hand(
             f"remove the setting that overrides `read_only` in the agent's option file for {server.key}"

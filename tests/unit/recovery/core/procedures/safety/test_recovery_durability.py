@@ -371,6 +371,14 @@ def test_mariadb_primary_that_may_start_writable_is_not_replaced_once_the_upgrad
     assert planned(committed(99), survivor, cluster=replace(in_force("a"), group_version=4)).successor
 
 
+@pytest.mark.parametrize(("version", "needs_evidence"), [("5.7.44-log", True), ("8.0.33", False)])
+def test_mysql_without_set_persist_is_replaced_only_if_it_starts_read_only(version: str, needs_evidence: bool) -> None:
+    servers = primary(semi_sync=WAITS, version=version), replica("a", 100, semi_sync=ON, version=version)
+    plan = planned(*servers, cluster=in_force("a"))
+    assert (plan.successor is None, "may start writable" in plan.refusal_reason) == (needs_evidence, needs_evidence)
+    assert planned(*servers, cluster=starting_read_only(in_force("a"))).successor
+
+
 def after(number: int) -> BinlogPosition:
     return BinlogPosition("binlog.000001", 10 * number)
 
