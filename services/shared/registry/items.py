@@ -187,8 +187,9 @@ class Registry:
         candidates = (self.downtimes.get(scope) for scope in scopes_of(cluster_id, instance))
         return next((downtime for downtime in candidates if downtime is not None and holds_at(downtime, now)), None)
 
-    def rule_of(self, instance: InstanceKey) -> PromotionRule | None:
-        item = self.rules.get(instance)
+    def rule_of(self, *endpoints: InstanceKey) -> PromotionRule | None:
+        """Return the promotion rule of a server, from the first of its endpoints for which one is set."""
+        item = next((self.rules[endpoint] for endpoint in endpoints if endpoint in self.rules), None)
         return None if item is None else rule_from_proto(item.rule)
 
     def labels_of(self, cluster_id: str) -> dict[str, str]:

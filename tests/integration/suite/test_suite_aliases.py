@@ -93,7 +93,6 @@ async def lose_main_endpoint(servers: NamedServers) -> None:
 
 
 @pytest.mark.mariadb
-@pytest.mark.xfail(strict=True, reason="discovery switches to that endpoint, but the primary is not published again")
 async def test_primary_is_published_under_the_endpoint_that_works(lab: Lab, tmp_path: Path) -> None:
     await run_with_names(lose_main_endpoint, lab, tmp_path, Flavor.MARIADB)
 

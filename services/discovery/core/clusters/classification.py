@@ -7,7 +7,7 @@ operators store in primacy. The queries use separate connections, so that a hang
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
@@ -211,12 +211,20 @@ class Annotations:
         return self._gaps.get(key, ())
 
     def build_instance_fields(
-        self, instance: Instance, other_endpoints: Iterable[InstanceKey], cluster_id: str, now: datetime
+        self,
+        instance: Instance,
+        other_endpoints: Collection[InstanceKey],
+        former_keys: Iterable[InstanceKey],
+        cluster_id: str,
+        now: datetime,
     ) -> dict[str, Any]:
-        """Return the `Instance` fields that come from labels and the registry, such as site and downtime, by name."""
+        """Return the `Instance` fields that come from labels and the registry, such as site and downtime, by name.
+
+        A server that has moved keeps the promotion rule of its `former_keys`. It may be in another site now.
+        """
         labels, registry = self.get_classification(instance.key), self.registry
         downtime = registry.downtime_of(cluster_id, instance.key, now)
-        rule = registry.rule_of(instance.key)
+        rule = registry.rule_of(instance.key, *other_endpoints, *former_keys)
         field_values: dict[str, Any] = {
             "data_center": registry.site_of((instance.key, *other_endpoints)) or labels.data_center or "",
             "region": labels.region or "",

@@ -68,6 +68,8 @@ class Endpoints:
         self._responding: set[InstanceKey] = set()
         # By main endpoint: since when the server has responded only at an additional endpoint.
         self._failing_since: dict[InstanceKey, datetime] = {}
+        # The additional endpoints that were main endpoints until they failed, and have not responded since.
+        self._given_up: set[InstanceKey] = set()
         self._keys_by_identity: dict[tuple[object, ...], set[InstanceKey]] = {}
         self._identities: dict[InstanceKey, tuple[object, ...]] = {}
         self._replicas_by_unknown_source_uuid: dict[str, set[InstanceKey]] = {}
@@ -96,6 +98,12 @@ class Endpoints:
     def is_only_reachable_elsewhere(self, key: InstanceKey) -> bool:
         """Return whether a server has stopped responding at its main address, but responds at another one."""
         return key in self._failing_since
+
+    def has_moved(self, key: InstanceKey, recorded_endpoint: InstanceKey | None) -> bool:
+        """Return whether a server responds, but not at its recorded endpoint, or else not at its main one."""
+        if recorded_endpoint is not None and self._main_endpoints.get(recorded_endpoint) == key:
+            return recorded_endpoint in self._given_up
+        return self.is_only_reachable_elsewhere(key)
 
     # Readings.
 
@@ -198,6 +206,7 @@ class Endpoints:
     def add_endpoint(self, endpoint: InstanceKey, key: InstanceKey) -> bool:
         """Record that `endpoint` is another working address of the server `key`; return whether that is new."""
         self._responding.add(endpoint)
+        self._given_up.discard(endpoint)
         is_new = self._main_endpoints.get(endpoint) != key
         self._main_endpoints[endpoint] = key
         return is_new
@@ -206,7 +215,9 @@ class Endpoints:
         """Make `new_key` the main endpoint of a server. `old_key` becomes an additional endpoint."""
         self._main_endpoints.update(dict.fromkeys((old_key, *self.list_other_endpoints(old_key)), new_key))
         self._main_endpoints.pop(new_key, None)
-        self._failing_since.pop(old_key, None)
+        self._given_up.discard(new_key)
+        if self._failing_since.pop(old_key, None) is not None:
+            self._given_up.add(old_key)
         self._forget_identity(old_key)
 
     def forget(self, endpoint: InstanceKey) -> None:
@@ -214,6 +225,7 @@ class Endpoints:
         for address in (endpoint, *self.list_other_endpoints(endpoint)):
             self._main_endpoints.pop(address, None)
             self._responding.discard(address)
+            self._given_up.discard(address)
         self._failing_since.pop(endpoint, None)
         self._forget_identity(endpoint)
 

@@ -54,6 +54,7 @@ from services.discovery.core.topology.feed import DeltaMerger
 from services.discovery.core.topology.naming import DnsCache, LookupResult, Naming, is_resolved_elsewhere
 from services.shared.registry.items import FLEET, Registry
 from services.shared.registry.policy import effective_policy
+from services.shared.topology.identity import may_be_moved
 from services.shared.topology.instance import Instance, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey, is_address
 from services.shared.topology.process import has_restarted
@@ -472,11 +473,16 @@ class Topology:
         # If no item has changed, a downtime began or ended.
         scopes = set(registry.downtimes) if registry is old_registry else registry.scopes_changed_since(old_registry)
         cluster_ids = self._membership.cluster_ids if FLEET in scopes else {scope.cluster_id for scope in scopes}
-        affected_keys = {scope.instance for scope in scopes if scope.instance in self.instances}
+        affected_keys = {self.endpoints.known_as(scope.instance) for scope in scopes if scope.instance is not None}
+        affected_keys &= self.instances.keys()
         changed_cluster_ids = {*cluster_ids, *map(self._membership.get_cluster_id, affected_keys)}
         if len(changed_cluster_ids) > max_clusters and not self._with_stored_site:
             self._unannotated |= dict.fromkeys(sorted(changed_cluster_ids - {""}))
             return Delta()
+        for key in sorted(affected_keys):
+            if registry.rule_of(key) != old_registry.rule_of(key):
+                members = (self.instances[member] for member in self.get_member_keys(self.instances[key].cluster_id))
+                affected_keys.update(member.key for member in members if may_be_moved(self.instances[key], member))
         if registry is not old_registry:
             for key in sorted(self._with_stored_site & self.instances.keys()):
                 self._annotations.drop_stored_site(key)
@@ -729,7 +735,10 @@ class Topology:
             instance = altered(instance, channels_left_over=left_over)
         cluster_id = self._membership.get_cluster_id(instance.key)
         other_endpoints = self.endpoints.list_other_endpoints(instance.key)
-        annotation_fields = self._annotations.build_instance_fields(instance, other_endpoints, cluster_id, now)
+        former_keys = self._list_former_keys(instance, cluster_id)
+        annotation_fields = self._annotations.build_instance_fields(
+            instance, other_endpoints, former_keys, cluster_id, now
+        )
         co_primary = self._graph.is_co_primary(instance.key)
         stored = self.instances.get(instance.key, instance)
         errant = self._errant_detector.find_errant(instance, stored, co_primary=co_primary)
@@ -756,12 +765,19 @@ class Topology:
             setback=self._setbacks.get(instance.key, stored.setback),
             unread_endpoints=self._unread_endpoints.get(instance.key, stored.unread_endpoints),
             shares_uuid=(reading or instance.reading).last_check_valid and self._has_responding_twin(instance),
-            moved=self.endpoints.is_only_reachable_elsewhere(instance.key),
+            moved=self.endpoints.has_moved(instance.key, self.find_recorded_endpoint(instance.server_uuid)),
             resolves_elsewhere=instance.key in self._resolved_elsewhere,
             **annotation_fields,
         )
         grey = build_grey_state(derived, self._test_writes.get(instance.key), self._trends.get(instance.key))
         return derived if grey == derived.grey else altered(derived, grey=grey)
+
+    def _list_former_keys(self, server: Instance, cluster_id: str) -> list[InstanceKey]:
+        """Return the members with a promotion rule as which a MariaDB server was listed before it moved."""
+        if not (rules := self._annotations.registry.rules) or not server.traits.lacks_server_uuid:
+            return []
+        ruled = (self.instances.get(key) for key in self.get_member_keys(cluster_id) if key in rules)
+        return sorted(other.key for other in ruled if other is not None and may_be_moved(other, server))
 
     def _choose_addresses(self, stored: Instance) -> tuple[str, ...]:
         """Return a server's IP addresses from DNS, or else its stored addresses, unless it is connected elsewhere."""

@@ -106,8 +106,11 @@ def _find_new_primary(inputs: DecisionInput, rows: set[Row]) -> Instance | None:
     rule for accepting a new primary. The name of that rule is added to `rows`.
     """
     cluster, primary = inputs.cluster, inputs.cluster.primary
-    if inputs.open is not None or (primary is not None and primary.leads):
+    if inputs.open is not None:
         return None
+    if primary is not None and primary.reading is not None and primary.leads:
+        has_left_its_endpoint = primary.reading.moved and primary.key != primary.record.endpoint
+        return primary.reading if has_left_its_endpoint else None
     writer = find_sole_writer(cluster.snapshot, cluster.cluster_id)
     if writer is None and primary is None:
         writer = find_importing_writer(cluster.snapshot, cluster.cluster_id) or find_unfollowed_writer(

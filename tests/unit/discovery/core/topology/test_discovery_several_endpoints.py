@@ -11,13 +11,14 @@ from itertools import permutations
 
 import pytest
 
+from lab.nodes.registry_items import registry_of, rule_item
 from services.discovery.core.model import DirectoryEntry, ProbeLimits, RecordedMember, StoredTopology
 from services.discovery.core.topology.history import HistoryKind, HistoryTracker
 from services.discovery.core.topology.result_merger import ResultMerger
 from services.discovery.core.topology.topology import Topology
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.identity import mariadb_server_uuid
-from services.shared.topology.instance import Instance, ReportedReplica
+from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import SuspicionCause
 from services.shared.topology.role import Role
@@ -339,8 +340,34 @@ def test_mariadb_server_switches_to_its_working_endpoint_and_keeps_its_identity(
         assert key(server) not in topology.instances
         moved = topology.instances[key("new")]
         assert (moved.server_uuid, moved.cluster_id, moved.role) == (before.server_uuid, "c", before.role)
+        assert moved.moved, "until the record has its new endpoint"
     (cluster,) = topology.clusters.values()
     assert len(topology.get_replicas(cluster.primary)) == 1
+    members = tuple(
+        replace(member, endpoint=key("new")) if member.endpoint == key(server) else member for member in members
+    )
+    topology.set_directory([DirectoryEntry("c", "shop", p.server_uuid, 2, members, endpoint=cluster.primary)], at(21))
+    assert not topology.instances[key("new")].moved
+
+
+@pytest.mark.parametrize("is_mariadb", [False, True], ids=["mysql", "mariadb"])
+def test_replica_that_restarts_at_another_address_keeps_its_promotion_rule(is_mariadb: bool) -> None:
+    def reading(name: str, of: str, *sources: str, started_s: float = BOOT_S) -> Instance:
+        server = mariadb_at(name, of, *sources) if is_mariadb else read(name, *sources, of=of)
+        return altered(server, uptime=timedelta(seconds=-started_s))
+
+    topology, merging = taken(reading("p", "p"), reading("r", "r", "p"), reading("s", "s", "p"))
+    topology.apply_registry(registry_of(rule_item(key("r"), PromotionRule.MUST_NOT)), at(2))
+    merging.apply(result(REFUSED, of="r", at_s=5))
+    for at_s in (7, 12, 18, 20):
+        take(merging, [reading("new", "r", "p", started_s=6)], at_s=at_s)
+
+    def list_rules() -> list[PromotionRule]:
+        return [topology.instances[key(name)].promotion_rule for name in ("new", "s")]
+
+    assert list_rules() == [PromotionRule.MUST_NOT, PromotionRule.NEUTRAL]
+    topology.apply_registry(registry_of(), at(21))
+    assert list_rules() == [PromotionRule.NEUTRAL, PromotionRule.NEUTRAL]
 
 
 @pytest.mark.parametrize(("server_id", "is_member"), [(ord("p"), True), (7, False)])

@@ -51,3 +51,13 @@ def test_dead_former_primary_stays_a_member_when_its_alias_moves_to_the_primary(
     (note,) = (note for note in decision.notes if note.server_uuid == former.server_uuid)
     assert (note.endpoint, note.role, note.server_id) == (key("old"), Role.DEPOSED, 77)
     assert not any((decision.removed, decision.fences))
+
+
+def test_primary_is_published_again_once_discovery_has_given_up_its_endpoint() -> None:
+    failing = replace(P, other_endpoints=(key("alias"),), moved=True)
+    assert decided(record_of(P, A), failing, A).publish is None
+    switched = replace(failing, key=key("alias"), other_endpoints=(P.key,))
+    replica = replace(A, channels=(replace(A.channels[0], source=switched.key),))
+    decision = decided(record_of(P, A), switched, replica)
+    assert decision.publish is not None
+    assert not any((decision.procedure, decision.fences, decision.removed))
