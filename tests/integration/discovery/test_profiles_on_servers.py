@@ -69,8 +69,15 @@ async def test_each_difference_is_found_and_ends(lab: Lab, tmp_path: Path, flavo
             await expect(lack)
             await execute_unlogged(r, correction)
             await expect()
+        default_role = f"SET DEFAULT ROLE reports {'FOR' if flavor is Flavor.MARIADB else 'TO'} app"
+        await execute_unlogged(p, default_role)
+        await expect(Lack.GRANTS)
+        await execute_unlogged(r, default_role)
+        await expect()
         await execute_unlogged(r, "ALTER USER app IDENTIFIED BY 'another'")
-        await expect(*([Lack.PASSWORD] if flavor is Flavor.MARIADB else []))  # MySQL's hashes have a salt.
+        await expect(Lack.PASSWORD)
+        comparison = ClusterComparison([account.user])  # It has not seen the change, and MySQL's hashes have a salt.
+        await expect(Lack.PASSWORD if flavor is Flavor.MARIADB else Lack.NOT_CHECKED)
         await execute_unlogged(r, "ALTER USER app PASSWORD EXPIRE")
         await expect(Lack.ACCOUNT)
         await execute_unlogged(r, f"REVOKE SELECT ON *.* FROM {account.user}")

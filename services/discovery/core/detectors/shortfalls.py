@@ -99,6 +99,37 @@ class Confirmations:
         ]
 
 
+class SaltedPasswords:
+    """Finds the accounts whose salted password has changed on only one of two servers.
+
+    Replication copies the hash. Different hashes alone prove nothing: a tool may set one password on each server.
+    """
+
+    def __init__(self) -> None:
+        self._accepted: dict[tuple[InstanceKey, InstanceKey], dict[str, tuple[str, str]]] = {}
+        """By primary, replica and account, the last two digests that may have been those of one password."""
+
+    def keep_only(self, primary: InstanceKey, members: Collection[InstanceKey]) -> None:
+        pairs = {(primary, member) for member in members}
+        self._accepted = {pair: digests for pair, digests in self._accepted.items() if pair in pairs}
+
+    def find_changed(self, pair: tuple[InstanceKey, InstanceKey], primary: Profile, replica: Profile) -> set[str]:
+        before, accepted, changed = self._accepted.get(pair, {}), {}, set()
+        for name in primary.accounts.keys() & replica.accounts.keys():
+            expected, own = accepted[name] = primary.accounts[name].digest, replica.accounts[name].digest
+            if expected == own or name not in before:
+                continue
+            old_expected, old_own = before[name]
+            was_missed = own == old_own and expected != old_expected
+            # If the hashes differed before, a change on the replica may be the correction.
+            has_left = own != old_own and expected == old_expected == old_own
+            if was_missed or has_left:
+                changed.add(name)
+                accepted[name] = before[name]
+        self._accepted[pair] = accepted
+        return changed
+
+
 class ClusterComparison:
     """Compares the accounts and settings of a cluster's members with those of its primary.
 
@@ -111,6 +142,7 @@ class ClusterComparison:
         self._profiles: dict[InstanceKey, Profile] = {}
         self._users: set[str] = set()
         self._confirmations = Confirmations()
+        self._salted = SaltedPasswords()
         self.schemas: Mapping[InstanceKey, SchemaResult] = {}
 
     @property
@@ -145,6 +177,7 @@ class ClusterComparison:
         profiles = self._profiles | {key: result for key, result in results.items() if isinstance(result, Profile)}
         self._profiles = {key: profile for key, profile in profiles.items() if key in keys}
         self._confirmations.begin_comparison(keys)
+        self._salted.keep_only(primary.key, keys)
         if (primary_profile := results.get(primary.key)) is None:
             return {}
         used_accounts = (
@@ -166,8 +199,9 @@ class ClusterComparison:
             elif member.key == primary.key:
                 mismatches = self._find_remaining_mismatches(primary, member_profile)
             else:
+                changed = self._salted.find_changed((primary.key, member.key), primary_profile, member_profile)
                 differences = [
-                    *_compare_profiles(member_profile, primary_profile, used_accounts),
+                    *_compare_profiles(member_profile, primary_profile, used_accounts, changed),
                     *_check_replication_users(member_profile, primary_profile, channel_users),
                 ]
                 primary_definers = self.schemas.get(primary.key, SchemaResult()).definers
@@ -210,11 +244,12 @@ class ClusterComparison:
         The primary's `profile` is compared with the last known profile of every member, including the failed old
         primary.
         """
-        subjects = [shortfall.subject for shortfall in primary.shortfalls]
+        subjects = [shortfall.subject for shortfall in primary.shortfalls if shortfall.lack is not Lack.NOT_CHECKED]
+        changed = {shortfall.subject for shortfall in primary.shortfalls if shortfall.lack is Lack.PASSWORD}
         remaining_ids = {
             _get_mismatch_id(shortfall)
             for other_profile in self._profiles.values()
-            for shortfall in _compare_profiles(profile, other_profile, subjects)
+            for shortfall in _compare_profiles(profile, other_profile, subjects, changed)
         }
         # An account is still needed when the last server that had it is gone.
         remaining_ids |= {
@@ -240,7 +275,7 @@ def _get_mismatch_id(shortfall: Shortfall) -> _MismatchId:
 
 def _limit_mismatches(shortfalls: Iterable[Shortfall], max_count: int = _MAX_LISTED) -> tuple[Shortfall, ...]:
     """Return at most `max_count` mismatches, with notes last and with long texts truncated."""
-    listed = sorted(shortfalls, key=lambda shortfall: shortfall.lack is Lack.NOTE)[:max_count]
+    listed = sorted(shortfalls, key=lambda shortfall: shortfall.lack in (Lack.NOTE, Lack.NOT_CHECKED))[:max_count]
     return tuple(
         Shortfall(shortfall.lack, shortfall.text[:_MAX_TEXT_LENGTH], shortfall.subject[:_MAX_TEXT_LENGTH])
         for shortfall in listed
@@ -265,17 +300,22 @@ def _check_certificate(profile: Profile, now: datetime) -> Iterator[Shortfall]:
         yield Shortfall(Lack.CERTIFICATE_EXPIRES, f"its TLS certificate expires at {moment(profile.expire_time)}")
 
 
-def _compare_profiles(profile: Profile, primary_profile: Profile, account_names: Iterable[str]) -> Iterator[Shortfall]:
+def _compare_profiles(
+    profile: Profile, primary_profile: Profile, account_names: Iterable[str], changed: Collection[str]
+) -> Iterator[Shortfall]:
     """Yield how a server differs from the primary in the accounts `account_names`, and in its settings.
 
-    An account that cannot log in on the primary either is skipped.
+    An account that cannot log in on the primary either is skipped. `changed` is the result of `SaltedPasswords`.
     """
     for name in account_names:
         if (account := primary_profile.accounts.get(name)) is not None and not (
             account.state or account.missing_plugin
         ):
-            for shortfall in _compare_account(name, profile, account):
-                yield replace(shortfall, lack=Lack.NOTE) if _is_tool_account(name, account) else shortfall
+            for shortfall in _compare_account(name, profile, account, has_changed=name in changed):
+                if not _is_tool_account(name, account):
+                    yield shortfall
+                elif shortfall.lack is not Lack.NOT_CHECKED:
+                    yield replace(shortfall, lack=Lack.NOTE)
     for name, expected in primary_profile.settings.items():
         value = profile.settings.get(name, expected)
         # The values are decimal texts, so comparing their lengths first orders them as numbers.
@@ -329,7 +369,9 @@ def _can_replicate(user: str, profile: Profile) -> bool:
     return any(account and not (account.state or account.missing_plugin) for account in accounts)
 
 
-def _compare_account(name: str, profile: Profile, expected: Account) -> Iterator[Shortfall]:
+def _compare_account(
+    name: str, profile: Profile, expected: Account, *, has_changed: bool = False
+) -> Iterator[Shortfall]:
     """Yield how an account differs from `expected`. If it is missing, the same user with the host `%` is compared."""
     account = profile.accounts.get(name) or profile.accounts.get(f"{name.rpartition('@')[0]}@%")
     if account is None or account.state:
@@ -338,9 +380,20 @@ def _compare_account(name: str, profile: Profile, expected: Account) -> Iterator
     if account.missing_plugin:
         yield Shortfall(Lack.PLUGIN, f"{name} cannot log in, because {account.missing_plugin} is not active", name)
     if account.digest and expected.digest and account.digest != expected.digest:
-        yield Shortfall(Lack.PASSWORD, f"the account {name} has another password", name)
+        if not (account.is_salted or expected.is_salted):
+            yield Shortfall(Lack.PASSWORD, f"the account {name} has another password", name)
+        elif has_changed:
+            yield Shortfall(
+                Lack.PASSWORD, f"the password of {name} was changed only here, or only on the primary", name
+            )
+        else:
+            yield Shortfall(
+                Lack.NOT_CHECKED, f"the password of {name} is not checked (its hash has another salt)", name
+            )
     if missing_grants := _describe_missing_grants(account, expected):
         yield Shortfall(Lack.GRANTS, f"the account {name} lacks {missing_grants}", name)
+    elif inactive_roles := ", ".join(sorted(expected.default_roles - account.default_roles)):
+        yield Shortfall(Lack.GRANTS, f"the account {name} lacks the default role {inactive_roles}", name)
 
 
 def _describe_missing_grants(account: Account, expected: Account) -> str:

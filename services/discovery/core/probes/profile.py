@@ -29,6 +29,8 @@ _PRIVILEGES_SQL: Final = (
 )
 """SQL that lists only the privileges that applications use. Administrative privileges differ between versions."""
 _ACCOUNT_NAME_SQL: Final = "CONCAT(CONVERT({} USING utf8mb4), '@', CONVERT({} USING utf8mb4))"
+_SALTED: Final = "$"
+"""Precedes the digest of any hash but that of `mysql_native_password`."""
 EVERYWHERE: Final = "*.*"
 
 Grant = tuple[str, str]
@@ -42,7 +44,9 @@ class Account:
     Attributes:
         state: "locked", "expired", or "" for a usable account.
         missing_plugin: The account's authentication plugin if that plugin is not active, otherwise "".
-        digest: A digest that is equal for equal passwords, or "" if the hash is salted and cannot be compared.
+        digest: A digest of the password's hash, or "" if the account has none.
+        is_salted: Equal passwords have different digests, unless the hash was replicated or copied.
+        default_roles: The roles that are active after a login.
         grants: The privileges of the account and its roles, or None if discovery's account cannot see them.
     """
 
@@ -50,6 +54,8 @@ class Account:
     missing_plugin: str = ""
     digest: str = ""
     grants: frozenset[Grant] | None = None
+    is_salted: bool = False
+    default_roles: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +104,7 @@ def _build_selects(dialect: Dialect) -> Iterator[str]:
         is_locked, position = "Priv REGEXP '\"account_locked\": ?true'", "gtid_current_pos"
         status = "information_schema.SESSION_STATUS"
         yield _build_select("role", account, _ACCOUNT_NAME_SQL.format("Role", "''"), rows="mysql.roles_mapping")
+        yield _build_select("default_role", account, "default_role", rows="mysql.user WHERE LENGTH(default_role) > 0")
     else:
         users, is_locked, position = "mysql.user", "account_locked = 'Y'", "gtid_executed"
         status = "performance_schema.session_status"
@@ -107,10 +114,14 @@ def _build_selects(dialect: Dialect) -> Iterator[str]:
                 _ACCOUNT_NAME_SQL.format("FROM_USER", "FROM_HOST"),
             )
             yield _build_select("role", member, role, rows="mysql.role_edges")
+            yield _build_select("default_role", account, "DEFAULT_ROLE_USER", rows="mysql.default_roles")
     is_expired = f"CAST(password_expired AS BINARY) = 'Y' OR {seconds_left_sql(dialect)} < 0"
     state = f"IF({is_locked}, 'locked', IF({is_expired}, 'expired', ''))"
     # A few digits of the digest show a difference, and are of no use for guessing the password.
-    digest = "IF(ASCII(authentication_string) = ASCII('*'), LEFT(SHA2(authentication_string, 256), 4), '')"
+    digest = (
+        f"IF(LENGTH(authentication_string) > 0, CONCAT(IF(ASCII(authentication_string) = ASCII('*'), '', '{_SALTED}'),"
+        " LEFT(SHA2(authentication_string, 256), 4)), '')"
+    )
     yield _build_select("account", account, state, digest, rows=users)
     yield _build_select(
         "plugin", account, "plugin", rows=f"mysql.user WHERE LENGTH(plugin) > 0 AND NOT ({HAS_ACTIVE_PLUGIN})"
@@ -150,6 +161,9 @@ def parse_profile(rows: Rows, series: tuple[int, ...]) -> Profile:
         grants[name].update((privilege, scope) for privilege in privileges.split(",") if privilege)
     for name, role, _ in rows_by_kind["role"]:
         roles[name].append(role)
+    default_roles = defaultdict[str, frozenset[str]](frozenset)
+    for name, role, _ in rows_by_kind["default_role"]:
+        default_roles[name] |= {role}
     # Each account has at least USAGE on *.*, so the grants of an account without such a row are hidden.
     visible_accounts = {name for name, _, scope in rows_by_kind["grant"] if scope == EVERYWHERE}
     plugins = {name: plugin for name, plugin, _ in rows_by_kind["plugin"]}
@@ -165,7 +179,14 @@ def parse_profile(rows: Rows, series: tuple[int, ...]) -> Profile:
         series,
         "".join("".join(gtid_set.split()) for gtid_set, _, _ in rows_by_kind["position"]),
         {
-            name: Account(state, plugins.get(name, ""), digest, collect_grants(name))
+            name: Account(
+                state,
+                plugins.get(name, ""),
+                digest,
+                collect_grants(name),
+                digest.startswith(_SALTED),
+                default_roles[name],
+            )
             for name, state, digest in rows_by_kind["account"]
         },
         frozenset(name for name, _, _ in (*rows_by_kind["session"], *rows_by_kind["history"]) if name),

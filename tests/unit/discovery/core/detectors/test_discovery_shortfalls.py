@@ -113,3 +113,29 @@ def test_standstill_counts_from_the_first_reading_of_its_position() -> None:
     standstills, later = StallDetector(), NOW + MINUTE
     assert not standstills.record_reading(replace(R, executed_gtid_set="0-1-4"), R, P, NOW)
     assert standstills.record_reading(R, R, replace(P, reading=replace(P.reading, last_seen_time=later)), later)
+
+
+@pytest.mark.parametrize(
+    ("digests", "expected"),
+    [
+        pytest.param(["aa", "bb"], [], id="replicated"),
+        pytest.param(["aa", "ba"], [Lack.PASSWORD], id="changed only on the primary"),
+        pytest.param(["aa", "ab"], [Lack.PASSWORD], id="changed only on the replica"),
+        pytest.param(["aa", "ba", "bb"], [], id="hash copied"),
+        pytest.param(["ab"], [Lack.NOT_CHECKED], id="set on each server"),
+        pytest.param(["aa", "ba", "bc"], [Lack.NOT_CHECKED], id="changed on each server"),
+        pytest.param(["ab", "cb"], [Lack.PASSWORD], id="the replica was missed"),
+        pytest.param(["ab", "ac"], [Lack.NOT_CHECKED], id="the replica was corrected"),
+    ],
+)
+def test_salted_password(digests: list[str], expected: list[Lack]) -> None:
+    comparison = ClusterComparison(())
+    for pair in digests:
+        profiles = [replace(SERVING, accounts={"web@%": Account(digest=digest, is_salted=True)}) for digest in pair]
+        for _ in range(2):
+            found = comparison.compare(P, [P, R], dict(zip((P.key, R.key), profiles, strict=True)), NOW)[R.key]
+    assert [shortfall.lack for shortfall in found] == expected
+
+    promoted = replace(R, channels=(), shortfalls=found)
+    remaining = comparison.compare(promoted, [P, promoted], {R.key: profiles[1]}, NOW)[R.key]
+    assert [shortfall.lack for shortfall in remaining] == [lack for lack in expected if lack is Lack.PASSWORD]
