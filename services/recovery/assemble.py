@@ -384,7 +384,7 @@ class _Parts:
         ports, app, consensus, keys = self.ports, self.app, self.consensus, self.keys
         self.records = Records(app, consensus)
         self.forcing = Forcing(app, ports.gateway.keep_routes, self.agents.release_hold, ports.forced_writes_file)
-        self.forgetting = Forgetting(self.records, self.monitoring)
+        self.forgetting = Forgetting(self.records, self.monitoring, self.consensus)
         self.releases = Releases(self.records, self.forgetting)
         self.admission = (
             ports.admission(self.node, keys, lambda: self.group.recovery_endpoints) if ports.admission else None

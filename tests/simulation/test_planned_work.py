@@ -10,11 +10,12 @@ from primacy.recovery.v1 import planned_work_pb2
 
 from lab.topology import InstanceSpec
 from services.shared.runtime.clock import until_tick_s
+from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import health_of
-from tests.simulation.script_steps import upgrade, watch_alarms
+from tests.simulation.script_steps import recovery_node, upgrade, watch_alarms
 from tests.simulation.scripts import STRICT, THREE, run
 
 pytestmark = pytest.mark.quick
@@ -101,3 +102,25 @@ def test_a_drill_runs_only_in_a_healthy_cluster(is_healthy: bool) -> None:
         assert drill.next_time.seconds - drill.last_time.seconds == 7 * 86_400
 
     run(script, THREE, node_count=1)
+
+
+def test_mariadb_replica_keeps_its_promotion_rule_when_its_former_address_is_forgotten() -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, new = fleet.clusters[0], fleet.add_server(InstanceSpec("n", "dc3"))
+        old = cluster.members[2]
+        assert await fleet.workstation.run(f"server rule set {old.key} must-not")
+        old.kill()
+        new.kill()
+        new.server_id, new.data = old.server_id, old.data
+        cluster.members[2] = new
+        fleet.world.servers.remove(old)
+        new.start()
+        fleet.checker.on_fault()
+        await asyncio.sleep(5)
+        assert await fleet.workstation.run(f"discover {new.key}")
+        assert await fleet.workstation.run(f"server forget {old.key}")
+        await asyncio.sleep(5)
+        snapshot = recovery_node(fleet).state.snapshot
+        assert (snapshot.at(old.key), snapshot.instances[new.key].promotion_rule) == (None, PromotionRule.MUST_NOT)
+
+    run(script, THREE, STRICT, Flavor.MARIADB, node_count=1)

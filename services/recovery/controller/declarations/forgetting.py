@@ -10,6 +10,8 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from primacy.advice.v1.impact_pb2 import Impact
+from primacy.consensus.v1.registry_pb2 import InstancePromotionRule, RegistryItem
+from primacy.consensus.v1.state_pb2 import DeclaredItem, WriteDeclarationsRequest
 
 from services.recovery.controller.declarations.records import AGAIN_S, Outcome, Records
 from services.recovery.core.model import advised
@@ -23,16 +25,20 @@ from services.recovery.core.procedures.safety.earlier_settings import build_rele
 from services.recovery.core.rules.decision import declarations
 from services.recovery.core.rules.decision.declarations import Declaration
 from services.recovery.core.rules.decision.evidence import may_have_only_copy
-from services.recovery.ports import Monitoring
+from services.recovery.ports import FleetStore, Monitoring
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.group.record import Pause
+from services.shared.group_version import GroupVersion
 from services.shared.narration.work import describe_forgetting
+from services.shared.registry.items import Registry, permanent_of
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InstanceUnknown
 from services.shared.runtime.pacing import poll_until
+from services.shared.topology.identity import may_be_moved
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
+from services.shared.topology.snapshot import TopologySnapshot
 
 _RELEASE_PAUSE: Final = timedelta(minutes=1)
 
@@ -55,11 +61,22 @@ class Released(NamedTuple):
         return replace(outcome, declaration=declaration, settings_remain=self.settings_remain)
 
 
+def list_inherited_rules(
+    registry: Registry, snapshot: TopologySnapshot, key: InstanceKey
+) -> list[InstancePromotionRule]:
+    """Return the permanent promotion rule of a server for each address to which it has moved, and that has none."""
+    rule, former = permanent_of(registry.rules.get(key)), snapshot.instances.get(key)
+    if rule is None or former is None:
+        return []
+    moved = (server.key for server in snapshot.members(former.cluster_id) if may_be_moved(former, server))
+    return [InstancePromotionRule(instance=str(new), rule=rule.rule) for new in moved if new not in registry.rules]
+
+
 class Forgetting:
     """The requests to forget servers and clusters."""
 
-    def __init__(self, records: Records, monitoring: Monitoring) -> None:
-        self._records = records
+    def __init__(self, records: Records, monitoring: Monitoring, store: FleetStore) -> None:
+        self._records, self._store = records, store
         self._node, self._state = records.app.node, records.app.node.state
         self._monitoring = monitoring
 
@@ -105,11 +122,26 @@ class Forgetting:
                     raise InstanceUnknown(str(endpoint))
                 return released.added_to(Outcome("", declaration))
             if not dry_run:
+                await self._pass_on_rule(key, terms.owner)
                 await self._monitoring.forget(key)
                 await self._until_unmonitored({key})
             return released.added_to(await self._records.apply(record, declaration, dry_run=dry_run))
 
         return await self._records.confirmed(str(endpoint), attempt)
+
+    async def _pass_on_rule(self, key: InstanceKey, owner: str) -> None:
+        """Store the promotion rule of a moved MariaDB server, which has it only while its former address is known."""
+        registry = self._state.registry
+        writes = list_inherited_rules(registry, self._state.snapshot, key)
+        if writes and registry.group_version >= GroupVersion.V0_4:
+            request = WriteDeclarationsRequest(
+                fencing_token=self._records.token(),
+                expected_version=registry.declared_version,
+                owner=owner,
+                reason=f"it has moved from {key}",
+                items=[DeclaredItem(item=RegistryItem(promotion_rule=rule)) for rule in writes],
+            )
+            await self._store.write_declarations(request, ())
 
     def _require_no_loss(self, cluster_id: str, server: InstanceKey) -> None:
         if may_have_only_copy(self._node.cluster(cluster_id), server):
