@@ -19,12 +19,6 @@ async def list_incidents(fleet: Fleet, *, of_group: bool = False) -> list[pb.Inc
     return [incident for incident in response.incidents if of_group != bool(incident.cluster_id)]
 
 
-async def read_timeline(fleet: Fleet, incident: pb.Incident) -> pb.Incident:
-    response = await fleet.workstation.read(INCIDENTS, pb.GetIncidentRequest(incident_id=incident.incident_id))
-    print(response.incident)
-    return response.incident
-
-
 async def read_report(fleet: Fleet) -> report_pb2.ClusterReport:
     return (await fleet.workstation.read(REPORTS, report_pb2.GetReportRequest())).clusters[0]
 
@@ -50,7 +44,6 @@ def test_incident_outlasts_the_leader_and_a_restart_of_all_nodes() -> None:
         await wait(fleet, 120)
         await restart_nodes(fleet)
         (ended,) = await list_incidents(fleet)
-        await read_timeline(fleet, ended)
         assert (ended.incident_id, ended.HasField("end_time"), ended.loss) == (first.incident_id, True, "none")
         assert ended.without_writes.ToMilliseconds() / 1000 == pytest.approx(outage_s, abs=2)
         (node_down,) = await list_incidents(fleet, of_group=True)
@@ -68,7 +61,6 @@ def test_all_time_without_automatic_recoveries_is_one_incident_and_unprotected()
         await run(fleet, "setting set recoveries on --reason done")
         await wait(fleet, 10)
         (incident,) = await list_incidents(fleet, of_group=True)
-        await read_timeline(fleet, incident)
         assert not await list_incidents(fleet)
         assert (incident.effect, incident.unprotected.seconds) == (
             incident.EFFECT_NO_FAILOVER,
@@ -88,7 +80,6 @@ def test_time_without_a_quorum_is_stored_by_the_next_leader() -> None:
         fleet.nodes[1].start()
         await wait(fleet, 20)
         (incident,) = await list_incidents(fleet, of_group=True)
-        await read_timeline(fleet, incident)
         assert "no leader" in incident.cause
         assert incident.unprotected.seconds == pytest.approx(42, abs=5)
 

@@ -45,6 +45,7 @@ SEARCHING_LOG: Final = "-searching"
 UNCHECKED_RESTART: Final = "-unchecked"
 """Ends the `skip_trace` of a restarted MariaDB replica whose binary log neither shows a skip nor rules one out."""
 _NO_FILTERS: Final = ReplicationFilters()
+_ER_SERVER_OFFLINE_MODE: Final = 3032
 
 
 class PromotionRule(enum.Enum):
@@ -374,6 +375,13 @@ class Instance(Value, frozen=True):
     def is_fenced(self) -> bool:
         """Whether it responds, and is read-only for every account."""
         return self.is_read_only and not self.admits_writes
+
+    @property
+    def is_offline(self) -> bool:
+        """Whether it is in `offline_mode`. That refuses the probe too, unless its account is an administrator."""
+        if self.responds:
+            return self.settings is not None and bool(self.settings.offline_mode)
+        return self.reading.error_number == _ER_SERVER_OFFLINE_MODE
 
     @property
     def is_partly_fenced(self) -> bool:

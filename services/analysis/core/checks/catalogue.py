@@ -18,6 +18,7 @@ from services.analysis.core.checks import (
     binary_log,
     channels,
     losses,
+    offline,
     outages,
     readiness,
     servers,
@@ -43,7 +44,7 @@ _STOPPED: Final = _BEHIND.breaks("it falls behind, and cannot confirm that the p
 _N: Final = FindingKind
 
 _CHECKED: Final[Mapping[FindingKind, Problem]] = {
-    _N.NO_WRITABLE_PRIMARY: replace(_OUTAGE, check=outages.no_writer).breaks("there is no working primary to replace"),
+    _N.NO_WRITABLE_PRIMARY: replace(_OUTAGE, check=offline.no_writer).breaks("there is no working primary to replace"),
     _N.TRANSACTIONS_LOST: replace(_LOSS, contradicts=Claim.CONSISTENT, check=losses.lost_transactions),
     _N.PRIMARY_SET_BACK: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.set_back_primaries).breaks(
         "the promoted replica may have different data"

@@ -16,6 +16,7 @@ from services.analysis.core.registry import Consequences, EndedRecovery, Journal
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Downtime, Instance, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import FailureKind
 from services.shared.topology.reading_update import reading_update_of, with_age
 from services.shared.topology.role import Role
 from services.shared.topology.server import (
@@ -181,12 +182,22 @@ def test_commit_that_waits_for_acknowledgements_is_not_errant(analyst: Analyst) 
         {"grey": GreyState(WriteProbeState.BLOCKED)},
         {"grey": GreyState(saturated=True)},
         {"tx_read_only": True},
-        {"settings": ServerSettings(offline_mode=True)},
     ],
     ids=lambda changes: next(iter(changes)),
 )
 def test_read_only_off_does_not_prove_that_clients_can_write(analyst: Analyst, changes: dict[str, Any]) -> None:
     assert untrue(analyst, 0, replace(a_primary(), **changes)) == {"writable": "no-evidence pending"}
+
+
+@pytest.mark.parametrize("refuses_probe", [False, True])
+def test_offline_mode_is_an_outage_although_replicas_receive(analyst: Analyst, *, refuses_probe: bool) -> None:
+    def read(seconds: float) -> Instance:
+        primary = replace(a_primary(seconds=seconds), role=Role.PRIMARY, settings=ServerSettings(offline_mode=True))
+        refused = replace(primary.reading, last_check_valid=False, failure_kind=FailureKind.REFUSED, error_number=3032)
+        return replace(primary, settings=ServerSettings(), reading=refused) if refuses_probe else primary
+
+    reasons = [untrue(analyst, now, read(now), a_replica(1, seconds=now))["writable"] for now in (0, 6)]
+    assert reasons == ["no-writable-primary pending", "no-writable-primary"]
 
 
 @pytest.mark.parametrize("cause", [WaitCause.SEMI_SYNC, WaitCause.LOCK, WaitCause.BUSY])
