@@ -117,7 +117,7 @@ class LabInstance:
     @property
     def tls(self) -> ssl.SSLContext | None:
         """What clients encrypt their connections with; None for plain text."""
-        return tls(self.flavor, self._distribution.numbers)
+        return None if "--tls-version=" in self._role.extra else tls(self.flavor, self._distribution.numbers)
 
     @property
     def error_log(self) -> Path:

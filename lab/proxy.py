@@ -7,7 +7,7 @@ import contextlib
 import enum
 import socket
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import Final, Self
 
@@ -44,6 +44,7 @@ class TcpProxy:
         self._delay_s = 0.0
         self._server: asyncio.Server | None = None
         self._connections: set[_Connection] = set()
+        self._captures: list[list[bytes]] = []
 
     @property
     def host(self) -> str:
@@ -78,6 +79,15 @@ class TcpProxy:
     def spare(self, spared: Spared) -> None:
         """Let the faults to come pass these clients by, and no others any more."""
         self._spared = spared
+
+    @contextlib.contextmanager
+    def captured(self) -> Iterator[list[bytes]]:
+        """Yield a list that gets the data of both directions, as a capture of the network would."""
+        self._captures.append([])
+        try:
+            yield self._captures[-1]
+        finally:
+            self._captures.pop()
 
     async def cut(self) -> None:
         """Reset all connections and refuse new ones, those of spared clients left out."""
@@ -139,7 +149,7 @@ class TcpProxy:
         if self._state is _State.CUT and not self._passes(client_port):
             _abort(writer)
             return
-        connection = _Connection(reader, writer, client_port)
+        connection = _Connection(reader, writer, client_port, self._captures)
         self._steer_one(connection)
         self._connections.add(connection)
         try:
@@ -151,8 +161,11 @@ class TcpProxy:
 class _Connection:
     """One client's connection and its counterpart to the upstream."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, client_port: int) -> None:
+    def __init__(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, client_port: int, captures: list[list[bytes]]
+    ) -> None:
         self.client_port = client_port
+        self._captures = captures
         self.delay_s = 0.0
         self.ended = asyncio.Event()
         self._reader = reader
@@ -198,6 +211,8 @@ class _Connection:
 
     async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while chunk := await reader.read(_CHUNK):
+            for capture in self._captures:
+                capture.append(chunk)
             if self.delay_s:
                 await asyncio.sleep(self.delay_s)
             await self._flowing.wait()

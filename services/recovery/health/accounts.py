@@ -21,7 +21,7 @@ from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.hash_formats import HAS_REFUSED_HASH, HAS_SECOND_HASH
 from services.shared.mysql.password_expiry import seconds_left_sql
-from services.shared.mysql.password_hash import is_password_of, native_hash
+from services.shared.mysql.password_hash import SALTED_PREFIX_LENGTH, complete_salted_hash, native_hash
 from services.shared.mysql.privileges import user_condition
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -267,14 +267,14 @@ def report_excess_privileges(primary: InstanceKey) -> Condition:
 def build_password_hashes_query(user: str) -> str:
     """Return the statement for `has_other_password`. A secondary password or method counts as an unknown hash.
 
-    A native hash suffices for a login, and the connection may lack TLS. So only its digest is read.
+    The connection may lack TLS, and a hash is a secret: see `shared_secret.py`. So only its salt and digest are read.
     """
     is_native, is_salted = (
         f"ASCII(authentication_string) = ASCII('{mark}') AND NOT {HAS_SECOND_HASH}" for mark in "*$"
     )
     return (
-        f"SELECT IF({is_native}, SHA2(authentication_string, 256), NULL) AS digest,"  # noqa: S608
-        f" IF({is_salted}, HEX(authentication_string), '') AS hash"
+        f"SELECT IF({is_native} OR {is_salted}, SHA2(authentication_string, 256), NULL) AS digest,"  # noqa: S608
+        f" IF({is_salted}, HEX(LEFT(authentication_string, {SALTED_PREFIX_LENGTH})), '') AS prefix"
         f" FROM mysql.user WHERE {user_condition(user)} LIMIT {_MAX_HOSTS + 1}"
     )
 
@@ -283,8 +283,8 @@ def has_other_password(password: str, rows: Sequence[Mapping[str, Any]]) -> bool
     """Return whether a user exists, and is known to have another password for each of its hosts."""
 
     def is_other(row: Mapping[str, Any]) -> bool:
-        if row["digest"]:
-            return bool(row["digest"] != hashlib.sha256(native_hash(password).encode()).hexdigest())
-        return is_password_of(password, bytes.fromhex(row["hash"] or "")) is False
+        prefix = bytes.fromhex(row["prefix"] or "")
+        expected = complete_salted_hash(password, prefix) if prefix else native_hash(password).encode()
+        return bool(row["digest"] and expected and row["digest"] != hashlib.sha256(expected).hexdigest())
 
     return 0 < len(rows) <= _MAX_HOSTS and all(map(is_other, rows))

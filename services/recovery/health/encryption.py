@@ -10,13 +10,17 @@ from services.recovery.core.model.servers.option_files import advise_rolling_res
 from services.recovery.core.rules.advice.server_keys import advise_new_keys
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.sentences import format_names
-from services.shared.advice.advice import Advice, by_hand
+from services.shared.advice.advice import Advice, ByHand, by_hand
 from services.shared.advice.login import has_unpinned_keys, missing_tls_remedy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import is_loopback_host
 
 NO_TLS: Final = "no-tls"
 KEY_CHANGED: Final = "key-changed"
+_DISTRUST: Final = by_hand(
+    "stop its replicas and change the replication password, because their channels log in there without checking a pin"
+).when("another program may have taken its address")
+_ROTATE: Final = ByHand("unless the network is private, rotate primacy's passwords, whose hashes have crossed it")
 
 
 def check_keys_of_primary(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
@@ -26,7 +30,8 @@ def check_keys_of_primary(cluster: Cluster, primary: Instance) -> Iterator[Condi
             f"there is no automatic failover, and {primary.key} is not made writable after its restart,"
             " until its new keys are accepted"
         )
-        yield report_not_ready(KEY_CHANGED, evidence, advise_new_keys([*cluster.servers, primary]), primary.key)
+        advice = advise_new_keys([*cluster.servers, primary]) | _DISTRUST
+        yield report_not_ready(KEY_CHANGED, evidence, advice, primary.key)
 
 
 def check_encryption(cluster: Cluster) -> Iterator[Condition]:
@@ -36,7 +41,7 @@ def check_encryption(cluster: Cluster) -> Iterator[Condition]:
     if servers := [server for server in cluster.servers if server.has_tls is False]:
         names = format_names([str(server.key) for server in servers])
         evidence = f"statements and rows reach {names} without TLS, so they can be read on the network"
-        yield report_not_ready(NO_TLS, evidence, _advise_certificates(cluster, servers), servers[0].key)
+        yield report_not_ready(NO_TLS, evidence, _advise_certificates(cluster, servers).then(_ROTATE), servers[0].key)
 
 
 def _advise_certificates(cluster: Cluster, servers: Sequence[Instance]) -> Advice:

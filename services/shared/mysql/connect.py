@@ -763,6 +763,11 @@ class MysqlConnection:
         return self._link is not None and self._link.is_encrypted
 
     @property
+    def lacks_tls(self) -> bool:
+        """Whether the session has no TLS, although the settings ask for it."""
+        return self._settings.tls is not None and not self.is_encrypted
+
+    @property
     def dialect(self) -> Dialect:
         """The dialect of the open session; raises `ValueError` for an invalid server version."""
         return replace(Dialect.of_session(self.server_version), hides_threads=self._hides_threads)

@@ -173,3 +173,21 @@ async def test_installation_failover_rebuild_and_backup_leak_nothing(flavor: Fla
         hashes = {f"the hash of {name}": native_hash(password)[1:] for name, password in passwords.items()}
         leaks |= find_leaks(hashes, [*traffic[installed:], *logs, *archived])
         assert not leaks, sorted(leaks)
+
+
+@pytest.mark.mariadb
+@pytest.mark.xfail(
+    reason="MariaDB logs CREATE USER with the hash, and has no TLS for the operator's channel until it restarts",
+    raises=pytest.fail.Exception,
+    strict=True,
+)
+async def test_installation_sends_no_hash() -> None:
+    layout = Layout("hashes", "p@dc1 -> r1@dc2", Flavor.MARIADB, stock_options=True, node_sites=("dc1",))
+    async with contextlib.AsyncExitStack() as cleanup:
+        world = World(layout, Environment(), run_directory(cleanup), cleanup)
+        with world.network.captured() as packets:
+            await world.install()
+        files = world.directory.glob("dc1/etc/*password*")
+        hashes = {f"the hash of {file.name}": native_hash(file.read_text().strip())[1:] for file in files}
+        if leaks := find_leaks(hashes, [("traffic", packet) for packet in packets]):
+            pytest.fail(f"the capture has {sorted(leaks)}")

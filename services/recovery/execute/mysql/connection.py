@@ -35,7 +35,7 @@ from services.shared.mysql.errors import ConnectionLost, InvalidResponse, MysqlE
 from services.shared.mysql.pins import NO_KEY
 from services.shared.mysql.read_only import SELECT_LOCK_OUT, read_only_of
 from services.shared.mysql.results import Row
-from services.shared.mysql.shared_secret import protect, require_genuine
+from services.shared.mysql.shared_secret import DROP_PREPARED, EXECUTE_PREPARED, protect, read_secret, require_genuine
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.value import altered
@@ -215,7 +215,24 @@ class SqlSession(Session):
         if not statement.has_secret:
             return statement.sql()
         self._connection.set_read_timeout(READ_TIMEOUT)
-        return protect(self._connection, statement, self._passwords_of(self._connection))
+        try:
+            return protect(self._connection, statement, self._passwords_of(self._connection))
+        except MysqlError as error:
+            error.problem = statement.hidden(error.problem)
+            raise
+
+    def read_secret(self, column: str, source: str) -> str | None:
+        """Return a secret from the first row of `source`, which follows `FROM`. It never crosses the network as is."""
+
+        def read(timeout: timedelta) -> str | None:
+            self._connection.set_read_timeout(timeout)
+            return read_secret(self._connection, column, source, self._passwords_of(self._connection))
+
+        return self._reading(read, READ_TIMEOUT)
+
+    @property
+    def lacks_tls(self) -> bool:
+        return self._connection.lacks_tls
 
     def _passwords_of(self, connection: MysqlConnection) -> tuple[str, str]:
         """Return the passwords that the account of a session may have: it may be older than a rotation."""
@@ -257,6 +274,8 @@ class SqlSession(Session):
     ) -> list[Answer]:
         """Send changing statements under the lease, and return their answers; `unlocked`: also those of the lock."""
         sql, ahead = [self._sql_of(statement) for statement in statements], self._statements_of(then_read)
+        if EXECUTE_PREPARED in sql:
+            ahead.insert(0, DROP_PREPARED)
         self._begin("; ".join(map(str, statements)), guard, bound)
         if unlocked:
             sql, self._taken = [_GIVE_BACK, *sql, _TAKE], False

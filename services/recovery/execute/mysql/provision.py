@@ -18,13 +18,14 @@ from services.recovery.core.procedures.engine.lease import LeaseGuard, to_nanose
 from services.recovery.core.procedures.safety.startup_options import describe_needed_lines
 from services.recovery.execute.mysql.queries import ANY_TABLE
 from services.recovery.ports import AdminLogin, CheckVersion
-from services.shared.mysql.account_sql import account_statements
+from services.shared.mysql.account_sql import RUN, account_statements
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.errors import MysqlError, ServerUnreachable
 from services.shared.mysql.privileges import INSTALLED_READER_TASKS, INSTALLED_TASKS
 from services.shared.mysql.read_only import parse_switch
 from services.shared.mysql.results import Row
+from services.shared.mysql.shared_secret import run_protected
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.logs import TaskThreads
 from services.shared.topology.gtid import GTID_MODES
@@ -143,7 +144,10 @@ def _provision(
         unlock = ["SET GLOBAL super_read_only = OFF"] if parse_switch(variables.get("super_read_only")) else []
         for statement in ("SET sql_log_bin = 0", *unlock, *accounts, *(f"SET PERSIST {line}" for line in settings)):
             guard.check(to_nanoseconds(timedelta()))
-            server.query(statement)
+            if server.lacks_tls and statement in accounts and statement not in RUN:  # It may have a hash.
+                run_protected(server, statement)
+            else:
+                server.query(statement)
     persisted = dict(line.split(" = ") for line in settings)
     return [
         f"{endpoint} has primacy's accounts",

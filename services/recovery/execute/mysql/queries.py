@@ -77,6 +77,7 @@ from services.shared.mysql.replication_status import (
     with_status_settings,
 )
 from services.shared.mysql.results import Row
+from services.shared.mysql.shared_secret import GIVE_TLS
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.gtid import MysqlGtidSet
@@ -484,9 +485,7 @@ def shows_change(events: Sequence[Row], upto: int | None = None) -> bool:
     return (int(affected[-1]["End_log_pos"]) if affected else _BEGIN) < upto
 
 
-_STORED: Final = (
-    "SELECT User_name AS user, User_password AS password FROM mysql.slave_master_info WHERE Channel_name = "
-)
+_STORED: Final = "mysql.slave_master_info WHERE Channel_name = "
 _NOT_STORED: Final = "SELECT Channel_name AS channel FROM mysql.slave_master_info WHERE User_name = ''"
 """Channels started with `START REPLICA USER=… PASSWORD=…`, which keeps the account in memory only."""
 _OPERATORS_SESSION: Final = "SET SESSION sql_mode = @@GLOBAL.sql_mode"
@@ -505,7 +504,12 @@ def replication_account(session: SqlSession, channel: str) -> ReplicationAccount
 def stored_account(session: SqlSession, channel: str) -> ReplicationAccount | None:
     if session.dialect.mariadb:
         return None
-    return _first(session, _STORED + literal(channel))
+    source = _STORED + literal(channel)
+    if not session.lacks_tls:
+        return _first(session, f"SELECT User_name AS user, User_password AS password FROM {source}")  # noqa: S608
+    account = _first(session, f"SELECT User_name AS user, '' AS password FROM {source}")  # noqa: S608
+    password = None if account is None else session.read_secret("User_password", source)
+    return None if account is None or password is None else ReplicationAccount(account.user, password)
 
 
 def replication_accounts(session: SqlSession, user: str) -> list[ReplicationUser]:
@@ -970,6 +974,8 @@ def _failed_transaction(session: SqlSession, channel: str) -> str:
 def why_cannot_receive(session: SqlSession, plugins: Set[str] = CLONE_PLUGIN) -> str:
     """Return the privileges that are missing to make a MySQL server a clone, with the remedy; empty if none are."""
     grants = _grants(session)
+    if refusal := _why_clone_leaks(session):
+        return refusal
     if missing := privileges.missing_privileges(grants, [Task.CLONE], session.dialect):
         return _lacks(session, ", ".join(missing))
     return _why_no_plugins(session, grants, plugins)
@@ -981,6 +987,8 @@ def why_cannot_donate(session: SqlSession) -> str:
     The recipient logs in from its own host, so any account with the right name counts.
     """
     grants, credentials = _grants(session), session.credentials
+    if refusal := _why_clone_leaks(session):
+        return refusal
     if credentials.cloning is not None:
         user = literal(credentials.cloning.user)
         if not any(session.query(_MAY_DONATE.format(user), _HAS_ROLE.format(user))):
@@ -988,6 +996,13 @@ def why_cannot_donate(session: SqlSession) -> str:
     elif "BACKUP_ADMIN" in privileges.missing_privileges(grants, [Task.CLONE], session.dialect):
         return _lacks(session, "BACKUP_ADMIN")
     return _why_no_plugins(session, grants, CLONE_PLUGIN)
+
+
+def _why_clone_leaks(session: SqlSession) -> str:
+    """Return a refusal for a server without TLS: `CLONE` cannot be prepared, and the copy has stored passwords."""
+    if not session.lacks_tls or session.dialect.mariadb:
+        return ""
+    return f"{session.key} has no TLS, so a clone would reveal passwords on the network: {GIVE_TLS}"
 
 
 def _why_no_plugins(session: SqlSession, grants: Sequence[str], plugins: Set[str]) -> str:
