@@ -113,6 +113,7 @@ async def test_primary_that_may_start_writable_is_replaced_only_after_the_remedy
         status = await status_with(operator, "may start writable")
         assert "primacy preflight" in status
         assert "primacy roll shop" in status
+        assert f"systemctl restart {flavor.value}`" in status
 
         await p.shutdown()
         await p.start("--read-only=ON")

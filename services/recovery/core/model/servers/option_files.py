@@ -44,9 +44,9 @@ class OptionFile:
         return any(is_wrong and self.is_pending_restart(name) for name, is_wrong in is_wrong_by_name.items())
 
 
-def advise_rolling_restart(cluster_name: str) -> Advice:
-    """Return the advice to restart the MariaDB servers of a cluster, one at a time."""
+def advise_rolling_restart(cluster_name: str, unit: str = "mariadb") -> Advice:
+    """Return the advice to restart the servers of a cluster, one at a time, by the name of their systemd unit."""
     return by_hand(
         "restart the servers with their new option files:"
-        f" `primacy roll {quoted(cluster_name)} -- ssh {{host}} sudo systemctl restart mariadb`"
+        f" `primacy roll {quoted(cluster_name)} -- ssh {{host}} sudo systemctl restart {unit}`"
     )
