@@ -17,6 +17,7 @@ from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.health.sentences import format_names
 from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
+from services.shared.narration.causes import list_causes as list_causes
 from services.shared.registry.items import moment
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey, heading_of
@@ -231,12 +232,6 @@ def add_degradation(durable: Condition, cluster: Cluster, earlier: Sequence[Cond
     before = next((previous for previous in earlier if previous.type == durable.type), durable)
     is_redated = before.accepted or (before.pending and before.transition_time != durable.transition_time)
     return add_transition_time(condition, earlier, now) if cluster.is_degraded or is_redated else condition
-
-
-def list_causes(conditions: Iterable[Condition]) -> list[Condition]:
-    """Return the conditions that are not true, each followed by its further causes."""
-    unmet = (condition for condition in conditions if condition.status != Condition.STATUS_TRUE)
-    return [cause for condition in unmet for cause in (condition, *condition.further_causes)]
 
 
 def build_cluster_health(cluster_id: str, name: str, conditions: Sequence[Condition]) -> pb.ClusterHealth:
