@@ -87,6 +87,7 @@ async def test_primary_that_may_start_writable_is_replaced_only_after_the_remedy
     else:
         plugins = [f"--plugin-load-add=semisync_{side}.so" for side in ("master", "slave")]
         p, r = fleet = await lab.deploy("p -> r", version="5.7", options=plugins)
+        await r.restart()  # The lab has set `super_read_only` there, which hides how it has started.
     async with suite_of(fleet, tmp_path, records_starts=False) as suite:
         operator = await named_shop(suite, fleet)
         if flavor is Flavor.MYSQL:  # The lab's 5.7.20 is too old for the default.
