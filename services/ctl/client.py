@@ -36,6 +36,7 @@ lazy from primacy.recovery.v1 import (
     fleet_pb2_grpc,
     health_pb2,
     health_pb2_grpc,
+    incident_pb2_grpc,
     notification_pb2_grpc,
     planned_work_pb2_grpc,
     recovery_pb2,
@@ -106,6 +107,7 @@ DISCOVERY: Final = Api(Service.DISCOVERY, lambda channel: discovery_pb2_grpc.Dis
 ANALYSIS: Final = Api(Service.ANALYSIS, lambda channel: analysis_pb2_grpc.AnalysisServiceStub(channel))
 RECOVERY: Final = Api(Service.RECOVERY, lambda channel: recovery_pb2_grpc.RecoveryServiceStub(channel))
 HEALTH: Final = Api(Service.RECOVERY, lambda channel: health_pb2_grpc.HealthServiceStub(channel))
+INCIDENTS: Final = Api(Service.RECOVERY, lambda channel: incident_pb2_grpc.IncidentServiceStub(channel))
 EVENTS: Final = Api(Service.RECOVERY, lambda channel: event_pb2_grpc.EventServiceStub(channel))
 TOPOLOGY: Final = Api(Service.RECOVERY, lambda channel: topology_pb2_grpc.TopologyServiceStub(channel))
 CLUSTERS: Final = Api(Service.RECOVERY, lambda channel: cluster_pb2_grpc.ClusterServiceStub(channel))

@@ -1,4 +1,4 @@
-"""`primacy history`: recoveries, calls, blocked attempts and changes of findings, on one timeline."""
+"""`primacy history`: incidents, then recoveries, calls, blocked attempts and changes of findings on one timeline."""
 
 from __future__ import annotations
 
@@ -20,15 +20,17 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import audit_pb2
 from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
+lazy from primacy.recovery.v1 import incident_pb2
 
 from services.ctl.arguments import SinceOption, UntilOption, parse_endpoint, parse_period
-from services.ctl.client import ANALYSIS, AUDIT, HEALTH, RECOVERY, Suite, get_cluster_names, leader_first
+from services.ctl.client import ANALYSIS, AUDIT, HEALTH, INCIDENTS, RECOVERY, Suite, get_cluster_names, leader_first
 from services.ctl.command import OptionGroup, command
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import PAGE_SIZE, ListRequest, OutputFormat, Page
 from services.ctl.session import CommandSession
 lazy from services.ctl.commands.events import follow_events
 lazy from services.ctl.commands.recoveries import follow, list_recoveries, may_be_id, outcome, whole_id
+lazy from services.ctl.text import line
 lazy from services.ctl.views.audit import is_dry_run
 lazy from services.ctl.views.history import History, history_lines
 lazy from services.ctl.views.recoveries import recoveries_lines, recovery_lines, summary_lines
@@ -36,7 +38,9 @@ lazy from services.shared.mapping import time_to_proto
 
 _LOOK_AGAIN_S: Final = 1.0
 _SCREEN: Final = 10
+_INCIDENTS_ON_SCREEN: Final = 3
 _MANY: Final = 100
+_INCIDENT_ID: Final = re.compile(r"inc-\d{8}-\d{6}-\w+")
 _JSON_STRING: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"')
 _RECONCILIATIONS: Final = (pb.RECOVERY_KIND_RECONCILE, pb.RECOVERY_KIND_UPSTREAM, pb.RECOVERY_KIND_STANDBY)
 
@@ -123,6 +127,17 @@ class _Query:
         request.MergeFrom(given.request)
         return request
 
+    async def incidents(self) -> list[incident_pb2.Incident]:
+        return await self._newest(
+            lambda page: self.suite.first(INCIDENTS.call(lambda stub: stub.ListIncidents, page)),
+            incident_pb2.ListIncidentsRequest(
+                cluster=self.cluster or self.instance,
+                since_time=time_to_proto(self.since),
+                until_time=time_to_proto(self.until),
+            ),
+            lambda page: list(page.incidents),
+        )
+
     async def calls(self, given: CallFilter, *, with_dry_runs: bool) -> list[audit_pb2.AuditRecord]:
         request = audit_pb2.ListAuditRecordsRequest(since_time=time_to_proto(self.since))
         request.MergeFrom(given.request)
@@ -206,9 +221,11 @@ async def history(
     subject: Annotated[
         str,
         typer.Argument(
-            metavar="ID|CLUSTER", help="One recovery: its id, or the first characters of it. Otherwise as --cluster."
+            metavar="ID|CLUSTER",
+            help="One incident, or one recovery, whose id may be cut short. Otherwise as --cluster.",
         ),
     ] = "",
+    incidents: Annotated[bool, typer.Option("--incidents", help="List incidents.")] = False,
     recoveries: Annotated[bool, typer.Option("--recoveries", help="List recoveries.")] = False,
     calls: Annotated[bool, typer.Option("--calls", help="List the calls in the audit log.")] = False,
     blocked: Annotated[
@@ -232,16 +249,23 @@ async def history(
         typer.Option("--follow", "-f", help="Show recoveries, new primaries and changes of health as they happen."),
     ] = False,
 ) -> Exit:
-    """List recoveries and the calls in the audit log, newest first, or show one recovery.
+    """List incidents, then recoveries and calls, newest first, or show one incident or recovery.
 
-    --recoveries, --calls, --blocked and --findings choose the kinds of entries; so does a filter that only one kind
-    has. The group keeps the last 1000 recoveries that have ended, and also the last 1000 purges of binary logs. The
-    audit log has every call that needs the role operator or admin, except probes, even a refused one, for the time in
-    the setting audit.keep; `claims to be` marks a name in the request that is not the caller's.
+    An incident is printed as a post-mortem in Markdown: its effect, cause and loss, and a timeline of what primacy and
+    people did.
+
+    --incidents, --recoveries, --calls, --blocked and --findings choose the kinds of entries; so does a filter that only
+    one kind has. The group keeps the last 1000 recoveries that have ended, and also the last 1000 purges of binary
+    logs. The audit log has every call that needs the role operator or admin, except probes, even a refused one, for the
+    time in the setting audit.keep; `claims to be` marks a name in the request that is not the caller's.
 
     With an id and --watch, the command ends with the recovery: exit code 0 if it succeeded, 5 if there were losses, 1
     if it failed. Exit code 4 if one kind of entries could not be read.
     """
+    if _INCIDENT_ID.fullmatch(subject):
+        if watch or following:
+            raise CtlError("an incident cannot be watched; `primacy history CLUSTER --follow` can", Exit.USAGE)
+        return await _show_incident(session, subject)
     if may_be_id(subject):
         return await _show_one(session, await whole_id(session.suite, subject), watch=watch or following, full=full)
     if subject and cluster:
@@ -259,18 +283,20 @@ async def history(
     recoveries = recoveries or bool(recovery_filter.request.ListFields())
     calls = calls or bool(call_filter.request.ListFields())
     if following:
-        if any((recoveries, calls, blocked, findings, instance, since, until, limit, watch)):
+        if any((incidents, recoveries, calls, blocked, findings, instance, since, until, limit, watch)):
             raise CtlError("--follow takes only a cluster", Exit.USAGE)
         await follow_events(session, query.cluster)
     if watch:
-        if calls or blocked or findings:
+        if incidents or calls or blocked or findings:
             raise CtlError("--watch shows only recoveries", Exit.USAGE)
         async for recovery in _changes(session.suite, request):
             session.show(partial(recoveries_lines, (recovery,)), {"recoveries": [recovery]})
         return Exit.OK
 
-    is_default = not (recoveries or calls or blocked or findings)
+    is_default = not (incidents or recoveries or calls or blocked or findings)
     reads: dict[str, Awaitable[Sequence[Message]]] = {}
+    if incidents or (is_default and not instance):
+        reads["incidents"] = query.incidents()
     if recoveries or is_default:
         reads["recoveries"] = list_recoveries(session.suite, request)
     if calls or is_default:
@@ -280,7 +306,8 @@ async def history(
     if findings:
         reads["finding_changes"] = query.finding_changes()
     (entries, failures), cluster_names = await asyncio.gather(_read_entries(reads), _names_for_text(session))
-    session.show(lambda: history_lines(entries, query.limit, {} if failures else cluster_names), entries)
+    max_incidents = _INCIDENTS_ON_SCREEN if is_default and is_screen and not limit else query.limit
+    session.show(lambda: history_lines(entries, query.limit, max_incidents, {} if failures else cluster_names), entries)
     for failure in failures:
         sys.stderr.write(f"primacy: the list is not complete: {failure}\n")
     return Exit.UNAVAILABLE if failures else Exit.OK
@@ -303,6 +330,13 @@ async def _read_entries(reads: Mapping[str, Awaitable[Sequence[Message]]]) -> tu
 
 async def _names_for_text(session: CommandSession[History]) -> dict[str, str]:
     return await get_cluster_names(session.suite) if session.output is OutputFormat.TEXT else {}
+
+
+async def _show_incident(session: CommandSession[History], incident_id: str) -> Exit:
+    request = incident_pb2.GetIncidentRequest(incident_id=incident_id)
+    response = await session.suite.first(INCIDENTS.call(lambda stub: stub.GetIncident, request))
+    session.show(lambda: map(line, response.post_mortem.markdown.splitlines()), {"incidents": [response.incident]})
+    return Exit.OK
 
 
 async def _show_one(session: CommandSession[History], recovery_id: str, *, watch: bool, full: bool) -> Exit:

@@ -15,6 +15,7 @@ from services.recovery.health.incidents.keeper import IncidentKeeper
 from services.recovery.health.incidents.timeline import MAX_ENTRIES, SAMPLE_DELAY, add_loss, with_sums
 from services.recovery.health.verdict import PENDING_FOR
 from services.recovery.integrations.notifications.audit import SENT
+from services.shared.narration.incidents import build_post_mortem
 from services.shared.registry.labels import LabelSelector
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.pacing import paced
@@ -74,7 +75,7 @@ class IncidentServicer(incident_pb2_grpc.IncidentServiceServicer):
         incident.omitted_entries += len(entries[MAX_ENTRIES:])
         incident.entries.extend(entries[:MAX_ENTRIES])
         incident.entries.sort(key=_time_of)
-        return pb.GetIncidentResponse(incident=incident)
+        return pb.GetIncidentResponse(incident=incident, post_mortem=build_post_mortem(incident))
 
     def _complete(self, stored: pb.Incident, now: datetime) -> pb.Incident:
         incident = with_sums(stored, now)

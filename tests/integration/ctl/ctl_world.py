@@ -26,6 +26,8 @@ from primacy.recovery.v1 import (
     cluster_pb2_grpc,
     health_pb2,
     health_pb2_grpc,
+    incident_pb2,
+    incident_pb2_grpc,
     planned_work_pb2,
     planned_work_pb2_grpc,
     policy_pb2,
@@ -210,6 +212,7 @@ def _recovery(node: FakeNode, server: GrpcServer) -> None:
 
     health_pb2_grpc.add_HealthServiceServicer_to_server(Health(), server.grpc)  # type: ignore[abstract]
     recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(Servicer(), server.grpc)  # type: ignore[abstract]
+    incident_pb2_grpc.add_IncidentServiceServicer_to_server(_all_methods(node, incident_pb2.DESCRIPTOR), server.grpc)
     topology_pb2_grpc.add_TopologyServiceServicer_to_server(_all_methods(node, topology_pb2.DESCRIPTOR), server.grpc)
     cluster_pb2_grpc.add_ClusterServiceServicer_to_server(_all_methods(node, cluster_pb2.DESCRIPTOR), server.grpc)
     planned_work = _all_methods(node, planned_work_pb2.DESCRIPTOR)

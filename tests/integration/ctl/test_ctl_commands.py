@@ -18,7 +18,7 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import audit_pb2, consensus_pb2, primary_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import cluster_pb2, health_pb2, policy_pb2, recovery_pb2
+from primacy.recovery.v1 import cluster_pb2, health_pb2, incident_pb2, policy_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from lab.eventually import eventually
@@ -27,6 +27,7 @@ from lab.nodes.suite import free_base_port
 from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, InvalidField, NoLeader, NotLeader
 from tests.integration.ctl.ctl_world import SILENCE, FakeNode, running
+from tests.support.incidents import INCIDENT_ID, offline_mode, respond_with
 
 P = "p:3306"
 R = "r:3306"
@@ -74,6 +75,7 @@ async def one_node(**answers: Any) -> AsyncIterator[FakeNode]:
         "ListBlockers": recovery_pb2.ListBlockersResponse(),
         "ListFindings": analysis_pb2.ListFindingsResponse(staleness=Duration()),
         "ListAuditRecords": audit_pb2.ListAuditRecordsResponse(),
+        "ListIncidents": incident_pb2.ListIncidentsResponse(),
         "ListClusters": discovery_pb2.ListClustersResponse(),
         "GetPolicy": policy_pb2.GetPolicyResponse(recoveries_on=True),
         "GetHealth": health(health_pb2.VERDICT_HEALTHY),
@@ -459,8 +461,35 @@ async def test_history_of_a_cluster_has_its_recoveries_and_calls_on_one_timeline
     assert (usual.view, complete.view) == (recovery_pb2.RECOVERY_VIEW_BASIC, recovery_pb2.RECOVERY_VIEW_FULL)
     assert recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY in usual.kinds
     assert recovery_pb2.RECOVERY_KIND_RECONCILE not in usual.kinds
-    assert (partial.code, list(json.loads(partial.out))) == (4, ["recoveries"])
+    assert (partial.code, list(json.loads(partial.out))) == (4, ["incidents", "recoveries"])
     assert "the list is not complete" in partial.err
+
+
+async def test_history_lists_incidents_first_and_prints_one_as_markdown() -> None:
+    incident, failover = offline_mode(), recovery(recovery_pb2.Recovery.STATE_SUCCEEDED)
+    failover.start_time.seconds = incident.end_time.seconds + 60
+    async with one_node(
+        ListIncidents=incident_pb2.ListIncidentsResponse(incidents=[incident] * 4),
+        GetIncident=respond_with(incident),
+        ListRecoveries=recovery_pb2.ListRecoveriesResponse(recoveries=[failover]),
+    ) as node:
+        listed = await ask(node, "history")
+        only = await ask(node, "history", "inc-billing", "--incidents", "--since", "2027-01-01", "-o", "json")
+        printed = await ask(node, "history", INCIDENT_ID)
+        as_json = await ask(node, "history", INCIDENT_ID, "-o", "json")
+
+    assert listed.out.splitlines()[:3] == [
+        "Incidents",
+        "2027-01-10 23:59:30Z  shop: no writes for 36 s",
+        f"  db1 has offline_mode on.  {INCIDENT_ID}",
+    ]
+    assert listed.out.count(INCIDENT_ID) == 3
+    assert "p:3306 -> r:3306" in listed.out.partition("--limit shows older ones")[2]
+    assert {kind: len(entries) for kind, entries in json.loads(only.out).items()} == {"incidents": 4}
+    request = [request for name, request in node.asked if name == "ListIncidents"][-1]
+    assert (request.cluster, request.HasField("since_time")) == ("inc-billing", True)
+    assert printed.out == respond_with(incident).post_mortem.markdown
+    assert json.loads(as_json.out)["incidents"][0]["entries"][1]["actor"] == "ann"
 
 
 async def test_first_characters_of_an_id_are_enough() -> None:

@@ -18,7 +18,7 @@ from playwright.async_api import Browser, Page, expect
 from primacy.consensus.v1 import journal_pb2, primary_pb2, registry_pb2
 from primacy.consensus.v1.audit_pb2 import AuditRecord, ListAuditRecordsResponse
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, report_pb2, topology_pb2
+from primacy.recovery.v1 import change_pb2, health_pb2, incident_pb2, recovery_pb2, report_pb2, topology_pb2
 from primacy.topology.v1.topology_pb2 import THREAD_STATE_OFF
 
 from lab.browser import chromium
@@ -35,6 +35,7 @@ from services.shared.registry.policy import Durability, Mode
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
 from tests.support.console import close, photograph
+from tests.support.incidents import INCIDENT_ID, offline_mode, respond_with
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -746,6 +747,34 @@ async def test_button_that_accepts_a_loss_is_in_sight_when_the_first_advice_is_w
         await expect(page.locator(".card.good")).to_have_count(2)
         node.find(fleet[0], "writes FAIL.", by_hand("start shop-1") | Advice.of(accepting))
         await expect(page.get_by_role("button", name="Fail over and accept the loss")).to_be_visible()
+
+
+@pytest.mark.parametrize("width", [375, 1280])
+async def test_incident_is_listed_and_shown_as_a_post_mortem_that_can_be_downloaded(page: Page, width: int) -> None:
+    fleet = cluster_named("shop", 1)
+    node, incident = ScriptedNode(fleet), offline_mode(_EVIL, fleet[0].cluster_id)
+    node.answers["ListIncidents"] = lambda _: incident_pb2.ListIncidentsResponse(incidents=[incident])
+    node.answers["GetIncident"] = lambda _: respond_with(incident)
+    await page.set_viewport_size({"width": width, "height": 800})
+    async with _serving(node, page) as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
+        await expect(page.get_by_role("region", name="Incidents").locator("b")).to_have_text("no writes for 36 s")
+        await page.get_by_role("navigation").get_by_role("link", name="Incidents").click()
+        await expect(page.locator(".line .what")).to_have_text("shop: no writes for 36 sdb1 has offline_mode on.")
+        await photograph(page, f"incidents-{width}")
+        await page.locator(".line a").click()
+
+        await expect(page.locator("h1")).to_have_text("shop: no writes for 36 s")
+        await expect(page.locator(".facts")).to_contain_text("Data lossNone")
+        await expect(page.locator(".steps li").nth(2)).to_have_text(f"23:59:39ann: Begin downtime: {_EVIL}.")
+        await expect(page.locator(".steps code")).to_have_text("SET GLOBAL offline_mode = OFF")
+        await photograph(page, f"incident-{width}")
+        assert await page.evaluate("document.documentElement.scrollWidth") == width
+        async with page.expect_download() as started:
+            await page.get_by_role("link", name="Download as Markdown").click()
+        download = await started.value
+        assert download.suggested_filename == f"{INCIDENT_ID}.md"
+        assert (await download.path()).read_text() == respond_with(incident).post_mortem.markdown
 
 
 def _succeeding(method: Method) -> Callable[[Any], Any]:

@@ -11,7 +11,7 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import audit_pb2, consensus_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import health_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2, incident_pb2, recovery_pb2
 
 from services.ctl.__main__ import run
 from services.ctl.client import Call, Suite
@@ -22,6 +22,7 @@ _RESPONSES: dict[str, Callable[[], Any]] = {
     "GetHealth": health_pb2.GetHealthResponse,
     "ListRecoveries": recovery_pb2.ListRecoveriesResponse,
     "ListAuditRecords": audit_pb2.ListAuditRecordsResponse,
+    "ListIncidents": incident_pb2.ListIncidentsResponse,
     "ListChanges": analysis_pb2.ListChangesResponse,
     "ListClusters": discovery_pb2.ListClustersResponse,
     "ListInstances": discovery_pb2.ListInstancesResponse,
@@ -56,7 +57,7 @@ def round_trips_of(typed: str) -> list[list[str]]:
     ("typed", "methods"),
     [
         ("status", ["GetHealth"]),
-        ("history", ["GetHealth", "ListAuditRecords", "ListRecoveries"]),
+        ("history", ["GetHealth", "ListAuditRecords", "ListIncidents", "ListRecoveries"]),
         ("history --recoveries --findings -o json", ["ListChanges", "ListRecoveries"]),
         ("server list", ["GetHealth", "ListInstances"]),
         ("cluster list --role primary", ["GetHealth", "ListClusters", "ListInstances"]),

@@ -55,6 +55,7 @@ const PACKAGES = {
   RecoveryService: 'recovery',
   ClusterService: 'recovery',
   HealthService: 'recovery',
+  IncidentService: 'recovery',
   TopologyService: 'recovery',
   PlannedWorkService: 'recovery',
   AuditService: 'consensus',

@@ -7,6 +7,7 @@ import { openDialog } from './dialog.js';
 import { h } from './dom.js';
 import { absencesOf, all, asWords, capitalised, clusterId, conditionOf, endpointOf, finalAttempts, fleet, get, isReplica, isRoutine, serversOf, serverState, shorten, summary } from './fleet.js';
 import { metConditions, problem, story, unmetConditions } from './health.js';
+import { recentIncidents } from './incidents.js';
 import { consequence } from './plan.js';
 import { policyFields } from './policy.js';
 import { recoveryLine } from './recoveries.js';
@@ -57,7 +58,7 @@ export function clusterView(name, serverName) {
     h(
       'div',
       { class: selected ? 'with-panel' : '' },
-      h('div', { class: 'main' }, serverTable(id, cluster, servers, transactionsBehind), tree(id, servers, cluster, selected, routersOf(id, routers)), timeline(id, cluster.primary, recoveries), h('div', { class: 'beside' }, rehearsal(cluster), verifications(cluster.health), agents(cluster.health), past(recoveries), h('section', null, conditions(cluster.health), findings(id, servers)))),
+      h('div', { class: 'main' }, serverTable(id, cluster, servers, transactionsBehind), tree(id, servers, cluster, selected, routersOf(id, routers)), timeline(id, cluster.primary, recoveries), h('div', { class: 'beside' }, rehearsal(cluster), verifications(cluster.health), agents(cluster.health), recentIncidents(id), past(recoveries), h('section', null, conditions(cluster.health), findings(id, servers)))),
       selected && panel(id, selected, servers),
     ),
   ];

@@ -8,6 +8,7 @@ import { h, render } from './dom.js';
 import { all, clusterId, fleet, shorten, stateOfVerdict, summary, take, withdrawVerdict } from './fleet.js';
 import { fleetView } from './overview.js';
 import { groupView } from './group.js';
+import { incidentsView, incidentView } from './incidents.js';
 import { preflightView } from './preflight.js';
 import { recoveriesView, recoveryView } from './recoveries.js';
 import { ago, enumWords, href, notFound, prose, STATES, timeText } from './show.js';
@@ -30,6 +31,8 @@ let lostDialog;
 const VIEWS = {
   '': fleetView,
   cluster: clusterView,
+  incidents: incidentsView,
+  incident: incidentView,
   recoveries: recoveriesView,
   recovery: recoveryView,
   preflight: preflightView,
@@ -66,6 +69,7 @@ function page() {
         { 'aria-label': 'Views' },
         !isStranger && [
           link('Fleet', href(''), ['', 'cluster', 'preflight'].includes(name)),
+          link('Incidents', href('incidents'), name.startsWith('incident')),
           link('Recoveries', href('recoveries'), name.startsWith('recover')),
           link('Audit', href('audit'), name === 'audit'),
           link('Group', href('group'), name === 'group'),

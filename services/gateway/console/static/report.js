@@ -22,7 +22,7 @@ export function reportView(ids) {
     end && `As of ${timeText(end)}; renewed once a minute.`,
     'Unobserved is the time in which no node knew whether writes worked. The other times do not include it.',
   ];
-  const row = ({ id, name, failovers, switchovers, times, unobserved, ...loss }) => [h('a', { href: href('recoveries', id) }, shorten(name)), failovers + orMore, switchovers + orMore, lossView(loss, orMore), ...times, unobserved];
+  const row = ({ id, name, failovers, switchovers, times, unobserved, ...loss }) => [h('a', { href: href('incidents', id) }, shorten(name)), failovers + orMore, switchovers + orMore, lossView(loss, orMore), ...times, unobserved];
   return h(
     'details',
     { key: 'report', class: 'report' },

@@ -176,8 +176,10 @@ def add_loss(incident: Incident, history: Sequence[Recovery]) -> None:
         if recovery.recovery_id in incident.recovery_ids:
             narrative = narrative_of(with_actual_loss(recovery, history))
             is_disproved = narrative.may_have_lost and has_lost_nothing(recovery, history)
-            if narrative.loss:
-                losses.append(("none", False) if is_disproved else (narrative.loss, narrative.may_have_lost))
+            if is_disproved:
+                losses.append((f"none found when {recovery.failed} returned", False))
+            elif narrative.loss:
+                losses.append((narrative.loss, narrative.may_have_lost))
     if losses:  # Otherwise the journal may have deleted them.
         incident.may_have_lost = any(is_lossy for _, is_lossy in losses)
         clauses = (clause for clause, is_lossy in losses if is_lossy == incident.may_have_lost)

@@ -120,7 +120,9 @@ class Tracker:
         if not (is_alarm or (has_stopped and not is_planned)):
             return
         rank, worst_rank = (effect, verdict), (incident.effect, incident.verdict)
-        if rank > worst_rank or (rank == worst_rank and not advises_waiting(story.advice)):
+        # A later status may know more of the cause. After a promotion, which states a loss, it shows a consequence.
+        knows_more = rank == worst_rank and not advises_waiting(story.advice) and not incident.loss
+        if rank > worst_rank or knows_more:
             incident.cause, incident.action = next(iter(story.why), story.now), story.action
         incident.cluster = status.name
         incident.effect, incident.verdict = max(incident.effect, effect), max(incident.verdict, verdict)
