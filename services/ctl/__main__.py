@@ -54,6 +54,8 @@ def _run_command(arguments: Sequence[str]) -> int:
 
     if list(arguments[:1]) == ["help"]:
         arguments = [*arguments[1:], "--help"]
+    if list(arguments[:1]) == ["version"]:
+        arguments = ["--version", *arguments[1:]]
     if list(arguments) in (["--help"], ["-h"]):
         sys.stdout.write(overview())
         return 0

@@ -86,13 +86,16 @@ def test_lists_of_commands_have_whole_sentences(capsys: pytest.CaptureFixture[st
         ("node stauts", ["node status"]),
         ("server replication strat", ["server replication start"]),
         ("server-key", ["server key"]),
-        ("gtid", ["cluster enable-gtid"]),
+        ("enable-gtid", ["cluster enable-gtid"]),
+        ("server purge", ["server purge-logs"]),
+        ("logs", ["history"]),
+        ("server logs", ["history"]),
+        ("top", ["status"]),
         ("findings", ["status"]),
         ("blockers", ["status"]),
         ("audit", ["history"]),
         ("recoveries", ["history"]),
         ("recover", ["failover"]),
-        ("plan", ["failover"]),
         ("members", ["topology"]),
         ("consensus", ["node"]),
         ("routing", ["router"]),
@@ -109,13 +112,32 @@ def test_unknown_command_gets_a_suggestion(typed: str, meant: list[str], capsys:
     assert re.findall(r"`primacy ([^`]+)`", capsys.readouterr().err) == meant
 
 
+@pytest.mark.parametrize(
+    "typed",
+    [
+        *("logs", "top", "start", "stop", "restart", "reset", "update", "remove", "delete", "gtid", "plan", "query"),
+        *("writes", "node version", "node logs", "node stop", "server state", "server replication state"),
+        *("server replication stat", "server replication top", "cluster writes"),
+    ],
+)
+def test_guess_suggests_no_command_that_changes_something(typed: str, capsys: pytest.CaptureFixture[str]) -> None:
+    changes = {
+        " ".join(path)
+        for path, command in load_commands()
+        if {"plan", "reason"} & {option.name for option in command.params} and path != ("preflight",)
+    }
+    assert run(typed.split()) == 2
+    assert changes.isdisjoint(re.findall(r"`primacy ([^`]+)`", capsys.readouterr().err))
+
+
 def test_dry_run_works_wherever_plan_does() -> None:
     options = {tuple(option.opts) for _, command in load_commands() for option in command.params}
     assert {names for names in options if "--plan" in names} == {("--plan", "--dry-run")}
 
 
-def test_version_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["--version"]) == 0
+@pytest.mark.parametrize("word", ["--version", "version"])
+def test_version_is_printed(word: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run([word]) == 0
     assert capsys.readouterr().out.startswith("primacy 0.")
 
 
