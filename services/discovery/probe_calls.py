@@ -61,6 +61,7 @@ class ProbeCalls:
         self._full_ns: dict[InstanceKey, int] = {}  # When the last full probe of each server started.
         self._expired_ns: dict[InstanceKey, int] = {}  # A full probe that started earlier does not count.
         self._sources: dict[InstanceKey, tuple[InstanceKey, ...]] = {}  # As the last probe found them.
+        self._refused: set[InstanceKey] = set()  # Replicas whose source cannot send what they need.
 
     def routine_depth(self, key: InstanceKey, now_ns: int) -> ProbeDepth:
         """Return how much the next routine probe of a server has to read."""
@@ -98,6 +99,13 @@ class ProbeCalls:
         elif sources not in ((), self._sources.get(key)):  # Only a full probe reads the settings of a channel.
             self._full_ns.pop(key, None)
         self._sources[key] = sources
+        refusing = [channel.source for channel in outcome.channels if channel.source_lacks_binlogs]
+        if not refusing:
+            self._refused.discard(key)
+        elif key not in self._refused:  # Only a full probe shows which logs a source has purged.
+            self._refused.add(key)
+            for source in refusing:
+                self.expire_settings(source)
         if outcome.read_only is False and outcome.settings is not None and outcome.settings.offline_mode:
             self._full_ns.pop(key, None)  # That is an outage, and only a full probe shows its end.
 
@@ -107,6 +115,7 @@ class ProbeCalls:
         self._full_ns.pop(key, None)
         self._expired_ns.pop(key, None)
         self._sources.pop(key, None)
+        self._refused.discard(key)
 
     async def result(self, prober: Prober, key: InstanceKey, depth: ProbeDepth, slot: ProbePriority) -> ProbeResult:
         """Return the result of a probe; any error becomes a failed result.

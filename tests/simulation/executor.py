@@ -98,6 +98,9 @@ class _ModelAdapter:
     def has_expired_password(self, key: InstanceKey, user: str) -> bool:
         return False
 
+    def has_other_password(self, key: InstanceKey, user: str, password: str) -> bool:
+        return False
+
     def end_statement(self, key: InstanceKey, connection_id: int) -> None:
         """Kill a clone; in the model, any other statement that waits ends with its session."""
         world = self._world

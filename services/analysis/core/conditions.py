@@ -80,7 +80,7 @@ def _rejected(servers: Iterable[Instance], *statements: str) -> Iterator[Gap]:
                 yield Gap(
                     server.key,
                     f"{gap.what} could not be read: {gap.problem}",
-                    by_hand(gap.remedy) if gap.remedy else _NEXT_READING,
+                    by_hand(f"run `{gap.remedy}` on the primary") if gap.remedy else _NEXT_READING,
                 )
 
 

@@ -179,7 +179,7 @@ _CUT_OFF: Final = by_hand(
     "restore the network path to the server, if it is running and only this primacy node cannot reach it"
 )
 _PROVEN: Final = (
-    Advice.of(WaitUntil("the failure timeout expires; primacy then replaces the server if no replica can reach it"))
+    Advice.of(WaitUntil("the failure timeout expires; the server then counts as dead if no replica can reach it"))
     | _CUT_OFF
 )
 _RECONNECTED: Final = (

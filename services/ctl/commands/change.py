@@ -293,7 +293,7 @@ async def kill_query(
     return await change.run(session, request, f"{killed} {connection_id} on {{instance}} was killed.")
 
 
-replication = typer.Typer(help="Start, stop and fix the replication of one replica.", no_args_is_help=True)
+replication = typer.Typer(help="Start, stop and fix the replication of replicas.", no_args_is_help=True)
 
 
 @command(replication, timeout=_TIMEOUT)
@@ -334,6 +334,17 @@ async def restart(
     """
     request = pb.RestartReplicationRequest(**_waiting(channel, step_timeout))
     return await change.run(session, request, "Replication on {instance} was restarted.")
+
+
+@command(replication, "set-password", timeout=_TIMEOUT)
+async def set_password(change: Change, session: ChangeSession, step_timeout: StepTimeoutOption = _STEP_TIMEOUT) -> Exit:
+    """Give every replica in the cluster of a server the current replication password.
+
+    First change the account on the primary, and mysql.replication_password_file on every node. The replicas reconnect
+    one at a time, and the first failed login ends the command.
+    """
+    request = pb.RestartReplicationRequest(set_password=True, **_waiting("", step_timeout))
+    return await change.run(session, request, "The replicas in the cluster of {instance} have the current password.")
 
 
 @command(replication, timeout=_TIMEOUT)

@@ -68,6 +68,9 @@ class Adapter(Protocol):
     def has_expired_password(self, key: InstanceKey, user: str) -> bool:
         """Return whether a server is known to refuse the next login of a replication user for the password's age."""
 
+    def has_other_password(self, key: InstanceKey, user: str, password: str) -> bool:
+        """Return whether an account is known to have another password on a server. No login is tried."""
+
     def end_statement(self, key: InstanceKey, connection_id: int) -> None:
         """Kill the statement of a session if it still holds the lock of executors, or raise `MysqlError`."""
 

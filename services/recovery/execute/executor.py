@@ -392,11 +392,19 @@ class StepExecutor:
                 return ServerDetails(changes_data=await _in_thread(self._clones, scan))
             except ExportFailed:
                 return ServerDetails()
+        if request.kind is ChangeKind.SET_PASSWORD:
+            return await self._ask(instance, self._check_replication_account, ServerDetails())
         details = await self._ask(instance, lambda session: session.read_details(request, instance), ServerDetails())
         if not (request.min_log_age and details.binary_logs) or request.check_only:
             return details
         dated = partial(self._with_ages, instance.key, details.binary_logs, request.min_log_age)
         return replace(details, binary_logs=await _in_thread(self._servers, dated))
+
+    def _check_replication_account(self, session: Session) -> ServerDetails:
+        if (account := session.replication_account("")) is None:
+            return ServerDetails()
+        is_wrong = self._adapter.has_other_password(session.key, account.user, account.password)
+        return ServerDetails(replication_user=account.user, has_other_password=is_wrong)
 
     def _with_ages(self, key: InstanceKey, logs: Sequence[LogFile], min_age: timedelta) -> tuple[LogFile, ...]:
         """Return binary logs of which the recent ones are marked. A file is as old as the start of the next one."""

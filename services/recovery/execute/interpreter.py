@@ -169,6 +169,10 @@ def _send(work: AnyWork, operation: Operation) -> None:
             work.send(operation, password=_password(work, operation))
         case ExpectPassword():
             expect_password(work, operation)
+        case SetPassword(password_name=""):
+            if (account := work.session.replication_account(operation.channel)) is None:
+                raise StepFailed("the leader has no replication account; set mysql.replication_user on every node")
+            work.send(operation, password=account.password)
         case SetPassword():
             work.send(operation, password=upstream_password(work, operation.password_name))
         case StartReplica():

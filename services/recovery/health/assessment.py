@@ -34,7 +34,7 @@ from services.recovery.health.group import restrict_advice_without_quorum
 from services.recovery.health.history import ClusterHistory
 from services.recovery.health.next_step import Installation, advise_next_step
 from services.recovery.health.own_stops import explain_own_stops
-from services.recovery.health.protection import add_missing_flushes, add_missing_protection
+from services.recovery.health.protection import add_missing_flushes, add_missing_protection, add_protection_advice
 from services.recovery.health.replicas import list_replica_verdicts
 from services.recovery.health.routers import find_misrouted
 from services.recovery.health.sentences import Sentence
@@ -160,6 +160,7 @@ class Assessor:
         analysed = self._add_advice(cluster_id, analysed, earlier, budget)
         analysed = add_full_disk_advice(analysed, reports, members)
         name = state.stable_alias(cluster_id, discovered.alias) or cluster_id
+        ready = add_protection_advice(ready, analysed)
         ready = readiness.add_restart_advice(ready, cluster, state.snapshot.scope_argument(cluster_id))
         health = build_cluster_health(cluster_id, name, [*analysed, add_transition_time(ready, earlier, now, analysed)])
         health.labels.update(state.registry.labels_of(cluster_id))

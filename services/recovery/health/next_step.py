@@ -1,7 +1,7 @@
 """Advises the next installation step for a healthy cluster whose installation is incomplete. Pure.
 
 The step is not a condition, so it changes no verdict and raises no alert. An operator's explicit choice suppresses it:
-a mode other than `act`, a pause, or planned work.
+a policy with a mode other than `act`, a pause, or planned work.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from services.recovery.core.model.servers.option_files import advise_rolling_res
 from services.recovery.core.procedures.safety.startup_options import get_writable_option_file
 from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
 from services.shared.registry.items import Scope
-from services.shared.registry.policy import Mode
+from services.shared.registry.policy import Mode, Policy
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +36,12 @@ class Installation:
 def advise_next_step(health: pb.ClusterHealth, situation: Situation, installation: Installation) -> Advice:
     """Return the next step, with the policy that hides it as the alternative. `situation` describes the primary."""
     cluster, policy = situation.cluster, situation.policy
-    is_wanted = policy.next_steps and policy.mode is Mode.ACT
     is_managed = cluster.record is not None and len(situation.servers) > 1 and situation.primary.group is None
+    is_barred = policy.other_group or policy.is_shared_backend
+    is_trial = policy.mode is not Mode.ACT and policy.scope_of("mode") is None and not is_barred
+    if is_trial and policy.next_steps and is_managed and health.verdict == pb.VERDICT_HEALTHY:
+        return _advise_acting(policy)
+    is_wanted = policy.next_steps and policy.mode is Mode.ACT
     is_excused = any(condition.accepted for condition in health.conditions) or health.HasField("closure")
     has_work = cluster.drained or health.planned_work.roll.remaining or health.HasField("pause")
     if not (is_wanted and is_managed) or is_excused or has_work or health.verdict != pb.VERDICT_HEALTHY:
@@ -47,6 +51,16 @@ def advise_next_step(health: pb.ClusterHealth, situation: Situation, installatio
         return NO_ADVICE
     hide = advised.set_policy(Scope(cluster.cluster_id), name, next_steps=False)
     return step | Advice.of(hide, when="the cluster is meant to stay as it is")
+
+
+def _advise_acting(policy: Policy) -> Advice:
+    """Advise on a node that was started only to look, as `primacy up` is by default."""
+    protection = ", and let each commit wait for a replica, so that a failover loses nothing"
+    return by_hand(
+        f"let primacy replace a dead primary{protection if policy.has_default_durability else ''}: "
+        "give it an account with the privileges in docs/reference/accounts.md, "
+        "and start the node with recovery.policy = act (`primacy up --policy act`)"
+    )
 
 
 def _list_missing_steps(

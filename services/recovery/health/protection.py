@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from copy import deepcopy
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.model import advised
 from services.recovery.core.model.cluster.situation import Situation
+from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.operations import InstallSemiSync
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepState
@@ -37,7 +39,7 @@ def add_missing_protection(
     durable: Condition,
     situation: Situation,
     history: Sequence[Recovery],
-    refusals: Iterable[Condition],
+    refusals: Sequence[Condition],
     earlier: Sequence[Condition],
 ) -> Condition:
     """Return `Durable` with the fact that the cluster awaits the default durability, which analysis cannot see.
@@ -56,7 +58,8 @@ def add_missing_protection(
         return combine_problems(durable.type, (), "a single server has no replica") if is_degraded else durable
     if not policy.awaits_default:
         return durable
-    obstacle = find_obstacle(situation) or _find_missing_grant(refusals) or _find_failed_trial(history) or _UNDER_WAY
+    obstacle = find_obstacle(situation) or _find_missing_grant(refusals) or _find_failed_trial(history)
+    obstacle = obstacle or _find_passive_mode(refusals) or _UNDER_WAY
     name = situation.snapshot.scope_argument(situation.cluster_id)
     asynchronous = advised.set_policy(Scope(situation.cluster_id), name, durability=Durability.ASYNC).that(
         "allows failovers without a proof", gives_up="the last writes at each failover", cost=Cost.DATA
@@ -67,6 +70,19 @@ def add_missing_protection(
         problem.accepted = f"the mode is `{policy.mode.value}`"
     condition = combine_problems(durable.type, [problem, *list_causes([durable])], "")
     return add_transition_time(condition, earlier, situation.now)
+
+
+def add_protection_advice(ready: Condition, conditions: Iterable[Condition]) -> Condition:
+    """Return `FailoverReady` with the remedy for a missing protection, in place of the wait for that protection."""
+    unprotected = next((cause for cause in list_causes(conditions) if cause.reason == NOT_PROTECTED), None)
+    if unprotected is None:
+        return ready
+    ready = deepcopy(ready)
+    for cause in list_causes([ready]):
+        steps = advice_from_proto(cause.advice).steps
+        if cause.reason == "failover-refused" and all(isinstance(step, WaitUntil) for step in steps):
+            cause.advice.CopyFrom(unprotected.advice)
+    return ready
 
 
 def add_missing_flushes(durable: Condition, situation: Situation, earlier: Sequence[Condition]) -> Condition:
@@ -91,6 +107,12 @@ def add_missing_flushes(durable: Condition, situation: Situation, earlier: Seque
 def _find_missing_grant(refusals: Iterable[Condition]) -> Obstacle | None:
     missing = (refusal for refusal in refusals if refusal.reason == PRIVILEGES_MISSING)
     return next((Obstacle(refusal.evidence, advice_from_proto(refusal.advice)) for refusal in missing), None)
+
+
+def _find_passive_mode(refusals: Iterable[Condition]) -> Obstacle | None:
+    """Return the mode in which primacy does not set semi-sync up, so that waiting is useless."""
+    closed = (refusal for refusal in refusals if refusal.reason == BlockerKind.POLICY.value)
+    return next((Obstacle(_UNDER_WAY.cause, advice_from_proto(refusal.advice)) for refusal in closed), None)
 
 
 def _find_failed_trial(history: Sequence[Recovery]) -> Obstacle | None:

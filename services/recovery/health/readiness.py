@@ -37,12 +37,13 @@ from services.recovery.core.rules.advice.refusal import advise_refused_dry_run, 
 from services.recovery.core.rules.decision.registry_gates import Closed
 from services.recovery.health.encryption import check_encryption, check_keys_of_primary
 from services.recovery.health.group import report_not_ready
-from services.recovery.health.replicas import check_for_ready_replica, find_server_problems
+from services.recovery.health.replicas import check_for_ready_replica, find_server_problems, find_shared_ids
 from services.recovery.health.starts import check_starts
 from services.recovery.health.verdict import combine_problems
-from services.shared.advice.advice import NO_ADVICE, Advice, RunSql, WaitUntil, by_hand
+from services.shared.advice.advice import Advice, RunSql, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
 from services.shared.advice.login import own_login_remedy
+from services.shared.advice.replication import advise_grants
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import LossRule, Mode, Policy
 from services.shared.topology.instance import Instance
@@ -76,10 +77,7 @@ _REASONS: Final = {
         "failover-refused",
         "make {server} fit for promotion; `primacy preflight {primary}` shows what it needs",
     ),
-    WeaknessKind.COMMITS_WAIT: (
-        "commits-would-wait",
-        "add a semi-sync replica, or set the policy's `--degrade-after`, which lets commits continue without one",
-    ),
+    WeaknessKind.COMMITS_WAIT: ("commits-would-wait", "add a semi-sync replica"),
     WeaknessKind.REPLICA_LOST: (
         "replica-would-be-lost",
         "correct that on the replica, or silence this warning with a downtime; "
@@ -188,12 +186,12 @@ def _report_weaknesses(cluster: Cluster, failover: Plan, weak_points: Iterable[W
     for kind, server, text in weak_points:
         if kind in _REASONS and not (kind is WeaknessKind.REPLICA_LOST and server in failover.lost_replicas):
             reason, work = _REASONS[kind]
-            advice = (
-                advise_relocation_for_semi_sync(cluster, failover) if kind is WeaknessKind.COMMITS_WAIT else NO_ADVICE
-            )
-            yield report_not_ready(
-                reason, text, advice | by_hand(work.format(primary=failover.failed, server=server)), server
-            )
+            if kind is WeaknessKind.COMMITS_WAIT and not cluster.policy.may_degrade:
+                work += ", or set the policy's `--degrade-after`, which lets commits continue without one"
+            advice = by_hand(work.format(primary=failover.failed, server=server))
+            if kind is WeaknessKind.COMMITS_WAIT:
+                advice = advise_relocation_for_semi_sync(cluster, failover) | advice
+            yield report_not_ready(reason, text, advice, server)
 
 
 def _find_lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Condition]:
@@ -226,6 +224,7 @@ def assess_failover_readiness(
     if policy.other_group:  # `report_other_group` has the cause of that mode.
         problems = [problem for problem in problems if problem.reason != BlockerKind.POLICY.value]
     accepted = _why_failover_is_off(primary, policy)
+    shared_ids = list(find_shared_ids(members, primary)) if primary is not None else []
     if primary is not None and primary.is_group_member:
         proof = "its Galera cluster or replication group replaces a failed member by itself"
         problems = list(_find_group_problems(members))
@@ -237,8 +236,9 @@ def assess_failover_readiness(
     elif dry_run is None or dry_run.plan is None or dry_run.refusal is not None:
         problems.append((dry_run and dry_run.refusal) or NOT_CHECKED_YET)
     else:
-        problems += _report_weaknesses(cluster, dry_run.plan, dry_run.worst.weaknesses if dry_run.worst else ())
-        problems += _find_lost_replicas(dry_run.plan, members)
+        if not shared_ids:  # It causes these, and has the remedy.
+            problems += _report_weaknesses(cluster, dry_run.plan, dry_run.worst.weaknesses if dry_run.worst else ())
+            problems += _find_lost_replicas(dry_run.plan, members)
         problems += check_for_ready_replica(cluster, primary)
         lost = ", ".join(map(str, dry_run.plan.lost_replicas))
         proof = f"a simulated failover promotes {dry_run.plan.successor}" + (
@@ -246,7 +246,7 @@ def assess_failover_readiness(
         )
     if primary is not None:
         problems[:0] = check_keys_of_primary(cluster, primary)
-        problems += (*find_server_problems(cluster, primary), *check_starts(cluster, primary))
+        problems += (*shared_ids, *find_server_problems(cluster, primary), *check_starts(cluster, primary))
     problems += check_encryption(cluster)
     for server in members:  # A drain takes a candidate or an acknowledging replica away, as its operator knows.
         if server.downtime is not None and server.downtime.is_drain:
@@ -398,9 +398,11 @@ def report_downgrade(node: str, server: InstanceKey) -> Condition:
     return report_not_ready("tls-withdrawn", evidence, restore | accept, server)
 
 
-def report_missing_privileges(server: InstanceKey, privileges: Sequence[str], grants: tuple[str, ...]) -> Condition:
-    evidence = f"primacy's recovery account lacks {', '.join(privileges)} on {server}"
-    return report_not_ready(PRIVILEGES_MISSING, evidence, Advice.of(RunSql(server, grants)), server)
+def report_missing_privileges(
+    server: Instance, primary: Instance | None, privileges: Sequence[str], grants: tuple[str, ...]
+) -> Condition:
+    evidence = f"primacy's recovery account lacks {', '.join(privileges)} on {server.key}"
+    return report_not_ready(PRIVILEGES_MISSING, evidence, advise_grants(server, primary, grants), server.key)
 
 
 def report_events_would_stop(primary: Instance, cluster_name: str, event: str, grant: str) -> Condition:

@@ -79,16 +79,23 @@ def check_for_ready_replica(cluster: Cluster, primary: Instance) -> Iterator[Con
         yield report_not_ready("no-ready-replica", evidence, reasons[0].work_on(best), best.key)
 
 
-def _find_breaking_settings(servers: Sequence[Instance], primary: Instance) -> Iterator[Condition]:
-    """Yield the settings of replicas that work now, and that no dry run of a failover shows to be wrong."""
+def _list_working_replicas(servers: Sequence[Instance], primary: Instance) -> list[Instance]:
+    others = (server for server in servers if server.key != primary.key)
+    return [server for server in others if not (server.group or server.downtime or server.reading.has_failed)]
+
+
+def find_shared_ids(servers: Sequence[Instance], primary: Instance) -> Iterator[Condition]:
+    """Yield the replicas that have the server ID of another member. The nodes of a Galera cluster are meant to."""
     peers = Peers(servers)
-    for replica in servers:
-        # The nodes of a Galera cluster are meant to share their ID.
-        if replica.key == primary.key or replica.group or replica.downtime or replica.reading.has_failed:
-            continue
+    for replica in _list_working_replicas(servers, primary):
         if twin := peers.why_id_shared(replica):
             evidence = f"{replica.key} could not replicate from every other server, because {twin}"
             yield report_not_ready("server-id", evidence, NEW_SERVER_ID.format(server=replica.key), replica.key)
+
+
+def _find_breaking_settings(servers: Sequence[Instance], primary: Instance) -> Iterator[Condition]:
+    """Yield the settings of replicas that work now, and that no dry run of a failover shows to be wrong."""
+    for replica in _list_working_replicas(servers, primary):
         for channel in replica.channels_in_use:
             if channel.settings is not None and channel.settings.source_auto_failover:
                 yield _report_own_failover(replica, channel.name)

@@ -645,7 +645,8 @@ def _name_procedure(recovery: Recovery) -> str:
 
 
 def _describe_accepted_cause(cause: Condition, facts: ClusterFacts) -> _Problem:
-    if cause.type == Condition.TYPE_DURABLE and facts.cluster.drained:
+    is_about_cluster = cause.type != Condition.TYPE_FAILOVER_READY and not cause.instance
+    if is_about_cluster or (cause.type == Condition.TYPE_DURABLE and facts.cluster.drained):
         return _Problem([Sentence.ACCEPTED_WEAKNESS(evidence=cause.evidence, how=cause.accepted)])
     if cause.type != Condition.TYPE_FAILOVER_READY:
         return _Problem([Sentence.ACCEPTED(server=cause.instance, how=cause.accepted)])

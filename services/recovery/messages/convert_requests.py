@@ -180,6 +180,7 @@ def change_request_from_proto(message: Message) -> ChangeRequest:
     given = fields_from_request(message, "instance", *(() if kind is ChangeKind.REPOINT else ("source",)))
     del given["validate_only"]
     given.pop("enabled", None)
+    given.pop("set_password", None)
     given.pop("cluster", None)
     given.pop("confirmed", None)
     return ChangeRequest(kind, target=given.pop("source", None), **given)
@@ -189,6 +190,8 @@ def _change_kind(message: Message) -> ChangeKind:
     """Return the kind of a change, which has the name of its method unless the request chooses between two."""
     if isinstance(message, topology_pb2.SetGtidPositioningRequest):
         return ChangeKind.ENABLE_GTID if message.enabled else ChangeKind.DISABLE_GTID
+    if isinstance(message, topology_pb2.RestartReplicationRequest) and message.set_password:
+        return ChangeKind.SET_PASSWORD
     words = re.findall(r"[A-Z][a-z]*", message.DESCRIPTOR.name.removesuffix("Request"))
     return ChangeKind["_".join(words).upper()]
 

@@ -9,9 +9,11 @@ from services.shared.mysql.pins import KEY_REFUSED, TLS_WITHDRAWN
 from services.shared.topology.channel import NO_PUBLIC_KEY, TLS_REQUIRED, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
+from services.shared.wording import quoted
 
 ENCRYPT_PASSWORD: Final = "give the channel SOURCE_SSL = 1 or GET_SOURCE_PUBLIC_KEY = 1"  # noqa: S105
 """`caching_sha2_password` needs either for the first login after a restart of the source or a change of the account."""
+STORE_PASSWORD: Final = "put the current password into mysql.replication_password_file on every node"  # noqa: S105
 ENABLE_TLS: Final = 'remove mysql.tls = "off" from primacy.toml, and restart primacy, on one node after the other'
 ROUTER_FAILING: Final = "router-failing"
 """The reason of a condition about a router that cannot connect to a server, or routes to another one."""
@@ -25,20 +27,24 @@ ALLOW_ROUTER: Final = "let the host of the router connect: open the firewall, or
     server="that server"
 )
 
+_ON_PRIMARY: Final = "; make that change on the primary, which replicates it"
+"""A replica refuses a change of an account (error 1290), or logs it as an errant transaction."""
+_ACCESS_DENIED: Final = 1045
 _HOST_BLOCKED: Final = 1129
+_GRANT_ALL: Final = "give primacy's account the privileges in docs/reference/accounts.md"
 _PASSWORD_EXPIRED: Final = (1820, 1862)
 _REMEDIES: Final = {
     (_HOST_BLOCKED,): f"{_UNBLOCK}, which has blocked the node for failed connections; "
     'if it has require_secure_transport, first remove mysql.tls = "off" on the nodes',
-    (1130, 1698): "create primacy's account on {server} for the address of the node, with a password",
+    (1130, 1698): "create primacy's account on {server} for the address of the node, with a password" + _ON_PRIMARY,
     (1820, 1862): "renew the expired password of primacy's account on {server}, with PASSWORD EXPIRE NEVER; "
-    "if the server enforces a storage format, use `primacy access accounts set-password`",
-    (3118, 3955, 4151): "unlock primacy's account on {server} with ALTER USER … ACCOUNT UNLOCK",
+    "if the server enforces a storage format, use `primacy access accounts set-password`" + _ON_PRIMARY,
+    (3118, 3955, 4151): "unlock primacy's account on {server} with ALTER USER … ACCOUNT UNLOCK" + _ON_PRIMARY,
     # MySQL asks an unknown account for a random plugin.
-    (2059,): "create primacy's account on {server}, or give it the default authentication plugin",
+    (2059,): "create primacy's account on {server}, or give it the default authentication plugin" + _ON_PRIMARY,
     (1040,): "raise max_connections on {server}, or end idle sessions",
-    (1203, 1226): "raise the connection limit of primacy's account on {server}",
-    (1142, 1143, 1227, 1370): "give primacy's account on {server} the privileges in docs/reference/accounts.md",
+    (1203, 1226): "raise the connection limit of primacy's account on {server}" + _ON_PRIMARY,
+    (1142, 1143, 1227, 1370): f"{_GRANT_ALL}{_ON_PRIMARY}",
     (NO_PUBLIC_KEY,): "let the nodes verify {server}: set mysql.tls_ca_file or mysql.server_key_file in primacy.toml",
     (TLS_REQUIRED,): ENABLE_TLS,
     (KEY_REFUSED,): "if {server} was rebuilt or got new keys, run `primacy server key delete {server}`",
@@ -57,7 +63,7 @@ INCONCLUSIVE_FAILURES: Final = {
     ),
     FailureKind.PRIVILEGE_MISSING: (
         "primacy's monitoring account lacks privileges",
-        "grant the privileges listed in docs/reference/accounts.md",
+        "on the primary, grant the privileges listed in docs/reference/accounts.md",
     ),
     FailureKind.SATURATED: ("it accepts no further connections", "raise max_connections, or end idle sessions"),
     FailureKind.NOT_MYSQL: ("the process on that port is not a MySQL server", "correct the endpoint"),
@@ -106,15 +112,27 @@ def missing_tls_remedy(server: Instance) -> str:
 
 def refused_login_remedy(channel: ReplicationChannel) -> str:
     """Return the remedy for a channel whose IO thread has one of the `ACCOUNT_ERRORS`."""
+    if not may_have_old_password(channel):
+        return account_remedy(channel)
+    command = f"`primacy server replication set-password {quoted(channel.source)}`"
+    return f"{STORE_PASSWORD}, and run {command}; if the password is unchanged, {account_remedy(channel)}"
+
+
+def account_remedy(channel: ReplicationChannel) -> str:
+    """Return the remedy for a channel whose login is refused, although it has the right password."""
     if channel.io_errno in _PASSWORD_EXPIRED:
         user = literal(channel.settings.user if channel.settings else "USER")
         return (
             f"end the expiry of its password on {channel.source}: `SET sql_log_bin = 0; ALTER USER {user}@'HOST' "
             "PASSWORD EXPIRE NEVER`, with the host of that account; if it was expired by hand, add IDENTIFIED BY"
         )
-    correct = f"store the current password in its channel, or correct the account on {channel.source}"
     return {
-        NO_PUBLIC_KEY: f"stop its replication, store the current password, {ENCRYPT_PASSWORD}, and start it again",
+        NO_PUBLIC_KEY: f"stop its replication, {ENCRYPT_PASSWORD}, and start it again",
         TLS_REQUIRED: f"enable TLS in its channel, because {channel.source} has require_secure_transport",
         _HOST_BLOCKED: f"{_UNBLOCK.format(server=channel.source)}, which has blocked its host",
-    }.get(channel.io_errno, f"{correct} ({UNLOGGED_IF_WAITING})")
+    }.get(channel.io_errno, f"correct its account on the primary ({UNLOGGED_IF_WAITING})")
+
+
+def may_have_old_password(channel: ReplicationChannel) -> bool:
+    """Return whether a source refuses a channel as it does after a change of the password."""
+    return channel.io_errno in (_ACCESS_DENIED, NO_PUBLIC_KEY)

@@ -1,10 +1,13 @@
-"""What an operator corrects before a replication thread that has stopped with an error can start again. Pure."""
+"""What an operator corrects on a replica, such as the cause of the error that has stopped a thread. Pure."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from services.shared.advice.advice import Advice, RunSql
+from services.shared.mysql.read_only import BINDS_ADMINISTRATORS
 from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 MISSING_DATA: Final = frozenset({1049, 1054, 1146})
@@ -49,6 +52,31 @@ _REMEDIES: Final = {
 def has_storage_error(channel: ReplicationChannel) -> bool:
     """Return whether the applier, or one of its workers, has stopped because it cannot write."""
     return not STORAGE_ERRORS.isdisjoint(channel.applier_errors)
+
+
+def advise_grants(server: Instance, primary: Instance | None, grants: tuple[str, ...]) -> Advice:
+    """Advise the grants that an account lacks on a server. A replica would refuse them, or log errant transactions."""
+    if server.leads:
+        return Advice.of(RunSql(server.key, grants))
+    local = Advice.of(RunSql(server.key, as_unlogged(server, *grants)))
+    if primary is None or primary.series != server.series:  # Privileges differ between series.
+        return local
+    replicated = Advice.of(RunSql(primary.key, grants, "grant it on all servers"))
+    return replicated | local.when(f"only {server.key} has that account")
+
+
+def as_unlocked(server: Instance, *statements: str) -> tuple[str, ...]:
+    """Return statements that run while `super_read_only` is off, because it would reject them; `read_only` stays on."""
+    if server.super_read_only is not True:
+        return statements
+    if server.traits.lacks_super_read_only:
+        return ("SET GLOBAL read_only = ON", *statements, f"SET GLOBAL read_only = {BINDS_ADMINISTRATORS}")
+    return ("SET GLOBAL super_read_only = OFF", *statements, "SET GLOBAL super_read_only = ON")
+
+
+def as_unlogged(server: Instance, *statements: str) -> tuple[str, ...]:
+    """Return statements that change only a replica, with the binary log off to avoid errant transactions."""
+    return as_unlocked(server, "SET SESSION sql_log_bin = 0", *statements, "SET SESSION sql_log_bin = 1")
 
 
 def stopped_thread_remedy(replica: InstanceKey, channel: ReplicationChannel) -> str:

@@ -15,7 +15,7 @@ def _is_set(variable: str, value: str) -> str:
 
 PREFERS_PBKDF2: Final = _is_set("caching_sha2_password_storage_format", "PBKDF2_SHA512")
 HAS_SECOND_HASH: Final = (
-    "(FALSE /*!80014 OR User_attributes LIKE '%additional_password%' */"
+    "(FALSE /*!80014 OR (User_attributes LIKE '%additional_password%') IS TRUE */"
     " /*M! OR (User, Host) IN (SELECT User, Host FROM mysql.global_priv WHERE JSON_LENGTH(Priv, '$.auth_or') > 1) */)"
 )
 """A condition on a row of `mysql.user`."""

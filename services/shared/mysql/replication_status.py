@@ -19,6 +19,7 @@ from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.read_only import parse_switch
 from services.shared.mysql.results import Row
 from services.shared.topology.channel import (
+    AFTER_OTHER_WORKER,
     ApplierWorker,
     BinlogPosition,
     ChannelSettings,
@@ -447,14 +448,21 @@ SELECT_FAILED_WORKERS: Final = (
 def with_failed_workers(
     channels: Iterable[ReplicationChannel], rows: Iterable[Mapping[str, Any]]
 ) -> tuple[ReplicationChannel, ...]:
-    """Return the channels with the failed workers from the rows of `SELECT_FAILED_WORKERS`, by id."""
+    """Return the channels with the failed workers from the rows of `SELECT_FAILED_WORKERS`."""
     workers: dict[str, list[ApplierWorker]] = {}
     for row in rows:
         worker = ApplierWorker(int(row["worker"]), int(row["number"]), str(row["text"])[:MAX_TEXT])
         workers.setdefault(str(row["channel"]), []).append(worker)
-    return tuple(
-        replace(
-            channel, failed_workers=tuple(sorted(workers.get(channel.name, ()), key=lambda worker: worker.worker_id))
-        )
-        for channel in channels
-    )
+    return tuple(_with_first_cause(channel, workers.get(channel.name, [])) for channel in channels)
+
+
+def _with_first_cause(channel: ReplicationChannel, workers: Iterable[ApplierWorker]) -> ReplicationChannel:
+    """Return a channel whose error, and whose first failed worker, show the cause of its stop.
+
+    Example: worker 2 fails with a duplicate key (1062). Workers 1 and 3 wait to commit after it, and then fail with
+    3030 on tables that have no fault. The status of the channel shows the error of any of the three.
+    """
+    failed = tuple(sorted(workers, key=lambda worker: (worker.error_number in AFTER_OTHER_WORKER, worker.worker_id)))
+    if failed and channel.sql_errno in AFTER_OTHER_WORKER:
+        channel = altered(channel, sql_errno=failed[0].error_number, sql_error=failed[0].error)
+    return altered(channel, failed_workers=failed)

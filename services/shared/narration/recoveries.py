@@ -121,6 +121,7 @@ CHANGES: Final[Mapping[int, str]] = {
     change_pb2.CHANGE_KIND_MAKE_CO_PRIMARY: "make {server} a co-primary",
     change_pb2.CHANGE_KIND_DETACH: "detach {server} from its source",
     change_pb2.CHANGE_KIND_REATTACH: "attach {server} to its source again",
+    change_pb2.CHANGE_KIND_SET_PASSWORD: "set the replication password in the cluster of {server}",
     change_pb2.CHANGE_KIND_RESTART_REPLICATION: "restart replication on {server}",
     change_pb2.CHANGE_KIND_START_REPLICATION: "start replication on {server}",
     change_pb2.CHANGE_KIND_STOP_REPLICATION: "stop replication on {server}",

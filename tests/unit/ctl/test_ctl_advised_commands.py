@@ -40,7 +40,7 @@ REQUESTS: dict[Callable[..., Request], list[Request]] = {
             advised.stop_waiting_for_replicas, advised.adopt, advised.split, advised.forget, advised.undrain,
             advised.set_partner, advised.inject_errant, advised.purge_logs,
             advised.delete_server_key, advised.confirm_data, discovery_of,
-            advised.verify, advised.drain,
+            advised.verify, advised.drain, advised.set_password,
         )
     },
     **{

@@ -13,9 +13,9 @@ from services.analysis.core.checks.variables import (
     among,
     is_on,
     set_variable,
-    unlocked,
     wrong_variable,
 )
+from services.shared.advice.replication import as_unlocked
 from services.shared.mysql.durable_settings import DURABLE_SETTINGS
 from services.shared.mysql.inspection import LOG_FILTER_OPTIONS, LOG_FILTERS, VARIABLES
 from services.shared.registry.policy import value_text
@@ -246,7 +246,7 @@ def _plugins(subject: Subject) -> Verdict:
     names = [subject.dialect.semi_sync_words[number] for number in missing]
     installs = (f"INSTALL PLUGIN rpl_semi_sync_{name} SONAME 'semisync_{name}.so'" for name in names)
     missing_sides = " and ".join(sides[number] for number in missing)
-    return Fault(f"semi-sync plugin not installed: {missing_sides}", unlocked(subject, *installs))
+    return Fault(f"semi-sync plugin not installed: {missing_sides}", as_unlocked(subject.instance, *installs))
 
 
 def _enough_replicas(subject: Subject) -> Verdict:

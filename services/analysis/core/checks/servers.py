@@ -23,8 +23,8 @@ from services.analysis.core.checks.variables import (
     Wanted,
     is_on,
     set_variable,
-    unlogged,
 )
+from services.shared.advice.replication import as_unlogged
 from services.shared.mysql.auth_plugins import NATIVE_PASSWORD, TO_CACHING_SHA2, missing_plugins, plugin_remedy
 from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT, GRANTS, LOCK_INSTRUMENT, ORIGINS
 from services.shared.mysql.privileges import (
@@ -35,6 +35,7 @@ from services.shared.mysql.privileges import (
     grant_statements,
     has_role,
     missing_privileges,
+    required_privileges,
 )
 from services.shared.mysql.read_only import exempting_privilege, is_set_by_hand
 from services.shared.registry.items import why_site_is_misspelt
@@ -223,6 +224,8 @@ def _grants(account_of: Callable[[PreflightReading], Account], tasks: Sequence[T
         account = account_of(subject.server)
         if account.grants is None:
             return subject.unread(GRANTS)
+        if account_of is _of_recoveries and _has_only_reader(subject):
+            return None
         lacking = missing_privileges(account.grants, tasks, subject.dialect)
         if lacking and has_role(account.grants):
             return Undecided(f"{account.name} has a role, whose privileges are not checked")
@@ -231,6 +234,23 @@ def _grants(account_of: Callable[[PreflightReading], Account], tasks: Sequence[T
         return _ungranted(subject, account, lacking, tasks, account_of)
 
     return judge
+
+
+def _has_only_reader(subject: Subject) -> bool:
+    """Return whether recoveries have no other account than a read-only one, which must not get their privileges."""
+    account, dialect = subject.server.recoveries, subject.dialect
+    if account.grants is None or account.name != subject.server.probes.name or has_role(account.grants):
+        return False
+    return missing_privileges(account.grants, [Task.RECOVER], dialect) == required_privileges([Task.RECOVER], dialect)
+
+
+def _read_only_account(subject: Subject) -> Verdict:
+    if not (subject.is_primary and _has_only_reader(subject)):
+        return None
+    return Fault(
+        f"primacy has only the read-only account {subject.server.probes.name}",
+        remedy="to let it act, give it an account with the privileges in docs/reference/accounts.md",
+    )
 
 
 def _optional_grants(
@@ -272,7 +292,7 @@ def _ungranted(
         and missing_privileges(above.grants, tasks, subject.dialect)
     ):
         return Fault(problem, (), "run the fix on the primary; it replicates to this server")
-    return Fault(problem, unlogged(subject, *grants))
+    return Fault(problem, as_unlogged(subject.instance, *grants))
 
 
 def _auth_plugins(subject: Subject) -> Verdict:
@@ -375,6 +395,7 @@ ACCOUNT_RULES: Final = (
         "these accounts can write to a former primary that is read-only, and their writes are lost",
         _unfenced_accounts,
     ),
+    Problem("read-only-account", Impact.NOTE, "primacy can observe, but cannot fail over", _read_only_account),
     Problem(
         "recovery-grants",
         Impact.BREAKS,

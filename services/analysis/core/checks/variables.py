@@ -10,7 +10,7 @@ from services.analysis.core.checks.model import Fault, Subject, Verdict
 from services.shared.mysql.change_source import change_channel
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.inspection import VARIABLES
-from services.shared.mysql.read_only import BINDS_ADMINISTRATORS, parse_switch
+from services.shared.mysql.read_only import parse_switch
 from services.shared.topology.channel import ReplicationChannel
 
 
@@ -45,20 +45,6 @@ def wrong_variable(subject: Subject, problem: str, name: str, value: str, how: S
         return Fault(problem, remedy=f"restart the server, which has {value} persisted", needs_restart=True)
     statements, remedy = set_variable(subject.dialect, name, value, how)
     return Fault(problem, statements, remedy, variables={name: value}, needs_restart=needs_restart)
-
-
-def unlocked(subject: Subject, *statements: str) -> tuple[str, ...]:
-    """Return statements that run while `super_read_only` is off, because it would reject them; `read_only` stays on."""
-    if subject.instance.super_read_only is not True:
-        return statements
-    if subject.traits.lacks_super_read_only:
-        return ("SET GLOBAL read_only = ON", *statements, f"SET GLOBAL read_only = {BINDS_ADMINISTRATORS}")
-    return ("SET GLOBAL super_read_only = OFF", *statements, "SET GLOBAL super_read_only = ON")
-
-
-def unlogged(subject: Subject, *statements: str) -> tuple[str, ...]:
-    """Return statements that change only a replica, with the binary log off to avoid errant transactions."""
-    return unlocked(subject, "SET SESSION sql_log_bin = 0", *statements, "SET SESSION sql_log_bin = 1")
 
 
 def with_stopped_appliers(subject: Subject, *statements: str) -> tuple[str, ...]:

@@ -108,6 +108,8 @@ def address_changed(view: ClusterView) -> Iterator[Seen]:
 def reading_incomplete(view: ClusterView) -> Iterator[Seen]:
     for server in view.in_order():
         if gaps := server.reading.gaps:
-            work = dict.fromkeys(ByHand(gap.remedy or f"correct the query {gap.what}") for gap in gaps)
-            advice = Advice.of(*work)
+            work = (
+                f"run `{gap.remedy}` on the primary" if gap.remedy else f"correct the query {gap.what}" for gap in gaps
+            )
+            advice = Advice.of(*map(ByHand, dict.fromkeys(work)))
             yield Seen(server.key, "; ".join(f"{gap.what}: {gap.problem}" for gap in gaps), advice)

@@ -131,6 +131,12 @@ def restart_replication(server: InstanceKey, channel: str = "") -> Request:
     return _build_channel_request("RestartReplication", "restart", server, channel)
 
 
+def set_password(member: InstanceKey) -> Request:
+    fields = {"instance": member, "set_password": True}
+    request = Request.of(_TOPOLOGY + "RestartReplication", fields, "server", "replication", "set-password", member)
+    return request.that("gives that password to every replica")
+
+
 def repoint(server: InstanceKey, channel: str = "") -> Request:
     return _build_channel_request("Repoint", "repoint", server, channel).that(
         "deletes its relay log, and fetches those transactions again"

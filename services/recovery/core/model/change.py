@@ -44,6 +44,7 @@ class ChangeKind(enum.Enum):
     DRAIN_CLIENTS = "drain_clients"
     CONFIGURE_SERVERS = "configure_servers"
     RELEASE_SERVER = "release_server"
+    SET_PASSWORD = "set_password"  # noqa: S105
 
 
 class ChangeRefusal(enum.Enum):

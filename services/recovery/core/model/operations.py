@@ -747,11 +747,11 @@ class ExpectPassword(Operation, frozen=True, tag="ExpectPassword"):
 
 
 class SetPassword(Operation, frozen=True, tag="SetPassword"):
-    """Sets the password of an upstream channel to the password that nodes store as `password_name`.
-
-    The IO thread must be stopped, and on MariaDB the applier too.
+    """Sets the password of a channel. The IO thread must be stopped, and on MariaDB the applier too.
 
     Attributes:
+        password_name: The name under which nodes store the password of an upstream. An empty name stands for the
+            password of the replication account, and needs `GroupVersion.V0_5`.
         heartbeat_period: The channel's current heartbeat period, which MariaDB would otherwise reset.
     """
 

@@ -24,6 +24,7 @@ from services.recovery.export.files import Export, export_to_directory
 from services.recovery.export.log_starts import LogHead, read_log_head
 from services.recovery.export.table_changes import table_changes
 from services.recovery.export.transactions import changes_data, log_start_time
+from services.recovery.health.accounts import build_password_hashes_query, has_other_password
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.errors import MysqlError
 from services.shared.mysql.tcp import ADDRESSES
@@ -158,6 +159,11 @@ class MysqlAdapter:
         with suppress(MysqlError), self.session(key) as session:
             accounts = queries.replication_accounts(session, user)
             return bool(accounts) and all(account.has_expired for account in accounts)
+        return False
+
+    def has_other_password(self, key: InstanceKey, user: str, password: str) -> bool:
+        with suppress(MysqlError), self.session(key) as session:
+            return has_other_password(password, session.query(build_password_hashes_query(user))[0])
         return False
 
     def end_statement(self, key: InstanceKey, connection_id: int) -> None:

@@ -317,9 +317,11 @@ class LoginChecks:
             await asyncio.sleep(until_tick_s(_TICK_S))
         session, limit = MysqlAdapter(self._settings).session(server.key), TimeLimit(_TIMEOUT)
         policy = self._node.policies.policy(server.cluster_id, server.key)
+        members = self._node.state.snapshot.members(server.cluster_id)
+        primary = next((member for member in members if member.leads), None)
         try:
             return await asyncio.get_running_loop().run_in_executor(
-                threads, self._log_in, session, server, limit, policy
+                threads, self._log_in, session, server, primary, limit, policy
             )
         finally:
             limit.end()
@@ -336,7 +338,9 @@ class LoginChecks:
             return None
         return report_wrong_password(self._node.name, server.key, account.user, account.file)
 
-    def _log_in(self, session: MysqlSession, server: Instance, limit: TimeLimit, policy: Policy) -> Condition | _Login:
+    def _log_in(
+        self, session: MysqlSession, server: Instance, primary: Instance | None, limit: TimeLimit, policy: Policy
+    ) -> Condition | _Login:
         limit.begin(session.abort)
         credentials = self._settings.credentials
         try:
@@ -350,7 +354,7 @@ class LoginChecks:
                 if is_strict and not may_install_plugins(grants) and _lacks_semi_sync(session, server):
                     tasks += (Task.INSTALL_PLUGINS,)
                 if missing := missing_privileges(grants, tasks, session.dialect):
-                    return report_missing_privileges(server.key, missing, grant_statements(missing, account))
+                    return report_missing_privileges(server, primary, missing, grant_statements(missing, account))
                 for check in self._password_checks(server):
                     if unusable := password_problem(check, session, credentials):
                         return report_unusable_upstream_password(self._node.name, *unusable)

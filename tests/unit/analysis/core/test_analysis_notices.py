@@ -482,7 +482,8 @@ def test_remedy_for_a_refused_login_begins_with_the_password(io_state: ThreadSta
     (notice,) = notices(P, with_channel(R1, io_state=io_state, io_errno=1045, io_error="Access denied"), R2)
     assert notice.kind is K.REPLICA_NOT_RECEIVING
     assert "1045" in notice.seen
-    assert notice.advice.text.startswith("store the current password in its channel")
+    assert notice.advice.text.startswith("put the current password into")
+    assert "`primacy server replication set-password db0:3306`" in notice.advice.text
 
 
 @pytest.mark.parametrize(("error", "remedy"), [(2061, "GET_SOURCE_PUBLIC_KEY"), (3159, "TLS"), (1129, "FLUSH LOCAL")])

@@ -649,6 +649,13 @@ def test_who_lacks_a_grant_that_the_primary_lacks_too_gets_it_from_there() -> No
     ]
 
 
+def test_read_only_account_is_one_note_and_gets_no_privilege_of_recovery() -> None:
+    reader = grants("GRANT SELECT, PROCESS, REPLICATION CLIENT, REPLICATION SLAVE, EVENT ON *.* TO `primacy`@`%`")
+    found = looked_at(MY, dict.fromkeys((P, R1, R2), reader))
+    assert said(found, "read-only-account") == [("p", NOTE, ())]
+    assert said(found, "recovery-grants") == said(found, "command-grants") == []
+
+
 def test_optional_grant_for_triggers_is_one_note() -> None:
     documented = grants(*(grant.replace(" SHOW VIEW, TRIGGER,", "") for grant in GRANTS[MY]))
     assert said(looked_at(MY, {P: documented, R1: documented}), "schema-grants") == [

@@ -22,7 +22,7 @@ def test_setting_for_the_account_is_named_only_where_the_account_is_missing(erro
 
 
 @pytest.mark.parametrize(
-    ("io_errno", "remedy"), [(1045, "store the current password"), (1236, "if its data is the cause")]
+    ("io_errno", "remedy"), [(1045, "put the current password"), (1236, "if its data is the cause")]
 )
 def test_rebuild_is_not_the_remedy_for_a_refused_login(io_errno: int, remedy: str) -> None:
     server = replica("a", io_errno=io_errno)

@@ -272,7 +272,7 @@ async def test_keys_of_rows_are_shown_only_to_operators(role, keys) -> None:
         ({"log_bin": False}, "replica-would-be-lost"),
         ({"log_bin": False, "promotion_rule": PromotionRule.MUST_NOT}, ""),
         ({"gtid_positioning": False}, "replica-would-be-lost"),
-        ({"server_id": replica("a").server_id}, "replica-would-be-lost"),
+        ({"server_id": replica("a").server_id}, "server-id"),
     ],
 )
 @pytest.mark.parametrize("received", [90, 100, 110])

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.consensus.v1.registry_pb2 import Policy as StoredPolicy
 from primacy.recovery.v1 import health_pb2 as pb
 
 from services.recovery.core.model.cluster.situation import Situation
@@ -70,8 +71,8 @@ def test_chosen_durability_is_not_questioned(durability: Durability) -> None:
 @pytest.mark.parametrize(
     "facts",
     [
-        {"policy": Policy(mode=Mode.ADVISE)},
-        {"policy": Policy(mode=Mode.OBSERVE)},
+        {"policy": Policy(mode=Mode.ADVISE, sources={"mode": StoredPolicy(fleet=True)})},
+        {"policy": Policy(mode=Mode.OBSERVE, sources={"mode": StoredPolicy(fleet=True)})},
         {"policy": Policy(next_steps=False)},
         {"health": pb.ClusterHealth(verdict=pb.VERDICT_WARNING)},
         {"health": pb.ClusterHealth(verdict=pb.VERDICT_HEALTHY, conditions=[Condition(accepted="downtime by ann")])},
@@ -80,3 +81,10 @@ def test_chosen_durability_is_not_questioned(durability: Durability) -> None:
 )
 def test_cluster_gets_no_step(facts: dict[str, Any]) -> None:
     assert step_of(installation=UNROUTED, **facts) == ""
+
+
+@pytest.mark.parametrize("has_default", [True, False])
+def test_node_that_was_started_to_observe_says_what_acting_would_bring(has_default: bool) -> None:
+    step = step_of(policy=Policy(mode=Mode.OBSERVE, has_default_durability=has_default))
+    assert ("replace a dead primary" in step, "--policy act" in step) == (True, True)
+    assert ("each commit wait for a replica" in step) is has_default

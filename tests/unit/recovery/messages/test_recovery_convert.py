@@ -152,6 +152,7 @@ def test_a_record_has_room_for_whatever_was_lost() -> None:
 def test_every_kind_of_change_has_a_request() -> None:
     methods = change_methods_pb2.DESCRIPTOR.services_by_name["TopologyService"].methods_by_name
     requests = [getattr(change_methods_pb2, f"{name}Request")() for name in methods if name != "EnableClusterGtid"]
+    requests.append(change_methods_pb2.RestartReplicationRequest(set_password=True))
     requests.append(change_methods_pb2.SetGtidPositioningRequest(enabled=True))
     for request in requests:
         for name in {"instance", "source"} & set(request.DESCRIPTOR.fields_by_name):

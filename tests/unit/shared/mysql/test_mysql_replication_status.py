@@ -8,6 +8,7 @@ import pytest
 from services.shared.mysql.replication_status import (
     ContactTimes,
     channels_from_rows,
+    with_failed_workers,
     with_heartbeats,
 )
 from services.shared.topology.channel import BinlogPosition, ThreadState
@@ -269,3 +270,17 @@ def test_attempts_of_a_stopped_io_thread(row: dict[str, Any], text: str, used_up
     assert stopped.used_up_attempts is used_up
     assert stopped.retry_period == (None if period_s is None else timedelta(seconds=period_s))
     assert (connecting.used_up_attempts, connecting.retry_period) == (False, None)
+
+
+@pytest.mark.parametrize("shown", [1062, 3030])
+@pytest.mark.parametrize("numbers", [(3030, 1062), (1062, 3030), (3030, 3030, 1062)])
+def test_error_of_a_channel_is_that_of_the_worker_which_has_stopped_the_others(
+    shown: int, numbers: tuple[int, ...]
+) -> None:
+    channels = channels_from_rows([MYSQL_8_4 | {"Replica_SQL_Running": "No", "Last_SQL_Errno": shown}])
+    rows = [
+        {"channel": channels[0].name, "worker": worker, "number": number, "text": f"error {number}"}
+        for worker, number in enumerate(numbers, 1)
+    ]
+    (channel,) = with_failed_workers(channels, rows)
+    assert (channel.sql_errno, channel.failed_workers[0].error) == (1062, "error 1062")

@@ -90,6 +90,7 @@ class ServerDetails:
         binary_logs: The server's binary logs, oldest first.
         log_directory: The directory of the binary logs, or "" if unknown.
         replication_user: The replication account for a server without a channel, or "" if none is known.
+        has_other_password: The server is known to refuse the configured password of `replication_user`.
         failed_transaction: The GTID at which the channel's applier stopped, or "" if it is not reported.
         changes_data: Whether the transactions to inject change data, or None if unknown.
     """
@@ -99,6 +100,7 @@ class ServerDetails:
     session: QuerySession | None = None
     failed_transaction: str = ""
     replication_user: str = ""
+    has_other_password: bool = False
     changes_data: bool | None = None
     gtid_readiness: GtidReadiness | None = None
 

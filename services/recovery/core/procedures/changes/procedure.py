@@ -48,6 +48,7 @@ _PLANNERS: Final[Mapping[ChangeKind, Callable[[ChangeContext], ChangePlan]]] = {
     ChangeKind.START_REPLICATION: replication.plan_start,
     ChangeKind.STOP_REPLICATION: replication.plan_stop,
     ChangeKind.RESTART_REPLICATION: replication.plan_restart,
+    ChangeKind.SET_PASSWORD: replication.plan_set_password,
     ChangeKind.RESET_REPLICA: replication.plan_reset,
     ChangeKind.SKIP_TRANSACTION: replication.plan_skip,
     ChangeKind.CHANGE_DELAY: replication.plan_delay,

@@ -5,18 +5,21 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core.model import sequences
-from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
+from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
 from services.recovery.core.model.operations import (
     ChangeSource,
     InjectEmpty,
+    Operation,
     ResetReplica,
     SetDelay,
+    SetPassword,
     SetSemiSync,
     SkipEventGroup,
     StartReplica,
     StopReplica,
     Threads,
     WaitForApplier,
+    WaitForLogin,
     WaitForReplication,
 )
 from services.recovery.core.model.sequences import get_channel_name
@@ -29,10 +32,12 @@ from services.recovery.core.procedures.repoint import (
     check_channel_settings,
     check_gtid_mode,
     check_move_by_gtid,
+    check_relay_log,
     check_server_id,
 )
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.procedures.upstream import renew_password_operations
+from services.shared.group_version import GroupVersion
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance, PromotionRule
@@ -82,6 +87,52 @@ def plan_restart(context: ChangeContext) -> ChangePlan:
     operations = stop + _start_channel_step(context, replica, channel).operations
     restart = change_step(replica, "restart replication", *operations, reversible=False)
     return context.plan((*checks, *_semi_sync_at_start_steps(context, replica), restart))
+
+
+def plan_set_password(context: ChangeContext) -> ChangePlan:
+    """Plan to give the configured password to each channel of a cluster that uses the replication account.
+
+    All steps are in one lane, so the first failed login ends the change. Replicas that are not connected come first:
+    if the password is wrong although no check shows it, no working replica is lost.
+    """
+    GroupVersion.V0_5.require(context.cluster.group_version, "setting the replication password")
+    member, user = context.instance, context.details.replication_user
+    if not (user and context.cluster.means.has_replication_account):
+        reason = "the leader has no replication account: set mysql.replication_user and its password file on every node"
+        raise Refused(ChangeRefusal.NO_CREDENTIALS, reason)
+    if context.details.has_other_password:
+        reason = f"{user} has another password on {member.key} than in mysql.replication_password_file on the leader"
+        raise Refused(ChangeRefusal.NO_CREDENTIALS, f"{reason}: put the current one into that file on every node")
+    steps, left_out = list[Step](), list[LeftOut]()
+    for replica in sorted(context.cluster.servers, key=lambda server: server.is_receiving):
+        for channel in replica.channels_in_use:
+            is_member = any(server.key == channel.source for server in context.cluster.servers)
+            if not is_member or (channel.settings is not None and channel.settings.user != user):
+                continue
+            try:
+                steps.append(_set_password_step(context, context.get_responding(replica.key), channel))
+            except Refused as refused:
+                left_out.append(LeftOut(replica.key, refused.refusal, refused.reason))
+    if not steps:
+        reason = left_out[0].reason if left_out else f"no replica in the cluster of {member.key} logs in as {user}"
+        return context.refuse(ChangeRefusal.NO_REPLICAS, reason, left_out)
+    return context.plan(steps, left_out)
+
+
+def _set_password_step(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> Step:
+    """Return the step that sets the password of a channel, and starts only the threads that were running."""
+    threads = Threads.IO  # MySQL keeps its relay log while the applier runs.
+    if replica.traits.discards_relay_log or not channel.is_applying:
+        check_relay_log(context.snapshot, replica, channel)
+        threads = Threads.BOTH
+    name, was_refused = get_channel_name(replica, channel), channel.has_account_error
+    operations: list[Operation] = [StopReplica(threads, name), SetPassword(channel.name, "", channel.heartbeat_period)]
+    if channel.is_applying and Threads.SQL in threads and channel.is_receiver_stopped and not was_refused:
+        operations.append(StartReplica(Threads.SQL, name))
+    elif was_refused or not channel.is_receiver_stopped:
+        operations.append(StartReplica(threads if channel.is_applying else Threads.IO, name))
+        operations.append(WaitForLogin(channel.source, channel=channel.name, timeout=context.request.timeout))
+    return change_step(replica, "set the replication password", *operations, reversible=False)
 
 
 def plan_stop(context: ChangeContext) -> ChangePlan:

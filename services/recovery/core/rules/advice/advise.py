@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from services.recovery.core.model.cluster.situation import instance_of
+from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.advice import (
     conflict,
     divergence,
@@ -20,14 +21,15 @@ from services.recovery.core.rules.advice import (
     durability,
     outage,
     own_gtids,
+    refusal,
     rejoin,
     replica,
     server_keys,
     split_brain,
     upstream,
 )
-from services.recovery.core.rules.advice.problem import Problem
-from services.recovery.core.rules.decision.decision import DecisionInput, Row, Wait
+from services.recovery.core.rules.advice.problem import Problem, is_primary
+from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row, Wait
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -119,13 +121,35 @@ def _find_advice(problem: Problem, inputs: DecisionInput, waits: Sequence[Wait])
     is_conflict = conflict.is_symptom(problem, server, inputs)
     if is_conflict and not advice:
         advice = conflict.advise_conflict(problem, server, inputs)
-    advice = advice or adviser(problem, server, inputs)
+    advice = advice or _drop_vain_waits(adviser(problem, server, inputs), problem, server, inputs)
     without_copy = (
         own_gtids.advise_discarding_gtids(server, inputs)
         if is_conflict or problem.kind in _OWN_GTID_KINDS
         else NO_ADVICE
     )
     return without_copy | advice if without_copy else advice
+
+
+def _drop_vain_waits(advice: Advice, problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:
+    """Return the advice about a failing primary without the waits for its failover, if none would start.
+
+    The advice then is to start the primary. Once its failure is certain, the alternative is to remove the obstacle or
+    to accept the loss.
+    """
+    is_failing = is_primary(server, inputs) and (not server.responds or bool(server.stalled))
+    actions = Advice(tuple(option for option in advice.options if not isinstance(option.steps[0], WaitUntil)))
+    if not is_failing or actions == advice or inputs.open is not None:
+        return advice
+    restart = outage.advise_primary_restart(inputs, server.key)
+    for finding in inputs.findings:
+        if finding.instance == server.key and finding.actionable and finding.recovery is not None:
+            failover = Action(Row.OTHER_FINDING, finding, is_reported=True)
+            if not failover.is_met_by(plan := inputs.plan(failover)):
+                return refusal.explain_refusal(inputs, failover, plan).advice
+    is_barred = dry_runs.advise_opening_gate(inputs, RecoveryKind.DEAD_PRIMARY, server.key)
+    if is_barred or inputs.dry_run(RecoveryKind.DEAD_PRIMARY, server.key).successor is None:
+        return restart | actions
+    return advice
 
 
 def _is_resolved_with(wait: Wait, problem: Problem) -> bool:

@@ -15,9 +15,10 @@ from services.recovery.core.procedures.safety.degradation import are_received_co
 from services.recovery.core.procedures.safety.durability import find_awaited_servers, why_unattainable
 from services.recovery.core.rules.advice import dry_runs, rejoin
 from services.recovery.core.rules.advice.problem import Problem
+from services.recovery.core.rules.advice.replica import advise_refused_login
 from services.recovery.core.rules.decision.decision import DecisionInput
 from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
-from services.shared.advice.login import refused_login_remedy
+from services.shared.advice.login import account_remedy, may_have_old_password
 from services.shared.mysql.extra_transactions import never_sent
 from services.shared.registry.policy import Durability, Mode
 from services.shared.topology.instance import Instance
@@ -59,7 +60,9 @@ def _advise_refused_replica(primary: Instance, inputs: DecisionInput) -> Advice:
     for replica in inputs.cluster.snapshot.direct_replicas(primary.key):
         channel = replica.channel_from(primary.key)
         if replica.responds and channel is not None and channel.has_account_error:
-            remedy = f"repair the login of {replica.key} (error {channel.io_errno}): {refused_login_remedy(channel)}"
+            if may_have_old_password(channel):
+                return advise_refused_login(channel, replica, inputs)
+            remedy = f"repair the login of {replica.key} (error {channel.io_errno}): {account_remedy(channel)}"
             remedy += (
                 "; a logged change of the account would wait like every commit, so make it with `sql_log_bin = 0`,"
                 " and repeat it with logging afterwards"
@@ -91,7 +94,8 @@ def advise_reduced_durability(problem: Problem, primary: Instance, inputs: Decis
                 "bring a replica back into service, or add one"
             )
         gate = dry_runs.advise_opening_gate(inputs, RecoveryKind.RECONCILE, primary.key)
-        return gate or Advice.of(WaitUntil(f"{replicas[0].key} has caught up"))
+        catch_up = Advice.of(WaitUntil(f"{replicas[0].key} has caught up"))
+        return gate or catch_up
     return problem.manual or _advise_waiting_for_settings(primary, inputs)
 
 

@@ -25,9 +25,6 @@ def advise_default(problem: Problem, server: Instance, inputs: DecisionInput) ->
     if problem.manual:
         return problem.manual
     advice, recover = Advice.of(WaitUntil("primacy has started to recover it")), advised.recover(server.key)
-    is_silent_primary = is_primary(server, inputs) and not server.responds
-    if is_silent_primary and inputs.dry_run(RecoveryKind.DEAD_PRIMARY, server.key).successor is None:
-        return advise_primary_restart(inputs, server.key) | advice  # The failover would be refused.
     for finding in (finding for finding in inputs.findings if finding.instance == server.key):
         advice |= dry_runs.advise_recovery(inputs, finding, recover.that("starts the recovery now"))
     return advice

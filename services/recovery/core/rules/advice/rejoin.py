@@ -7,7 +7,8 @@ from dataclasses import replace
 from typing import Final
 
 from services.recovery.core.model import advised
-from services.recovery.core.model.cluster.situation import as_read_before_primary, instance_of
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.cluster.situation import as_read_before_primary, as_read_bottom_up, instance_of
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.servers.commit_times import why_cannot_match
@@ -43,6 +44,7 @@ from services.shared.advice.advice import (
     by_hand,
 )
 from services.shared.advice.replication import NEW_SERVER_ID, NEW_UUID, stopped_thread_remedy
+from services.shared.mysql.extra_transactions import Same, compare, lost_own, never_sent, why_cannot_catch_up
 from services.shared.registry.policy import Durability
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -73,8 +75,10 @@ def advise_rejoin_or_rebuild(inputs: DecisionInput, key: InstanceKey) -> Advice:
         )
         return imported | advise_rebuild(inputs, key).when("replication from the external source has ended")
     record = inputs.cluster.record_at(key)
-    if difference is not None or (record is not None and record.needs_rebuild):
+    if record is not None and record.needs_rebuild:
         return advise_rebuild(inputs, key)
+    if difference is not None:
+        return _advise_keeping_data(inputs, server, primary) | advise_rebuild(inputs, key)
 
     plan = inputs.dry_run(RecoveryKind.REJOIN, key, primary.key)
     steps = _list_preparations(inputs, server, primary, plan)
@@ -83,6 +87,29 @@ def advise_rejoin_or_rebuild(inputs: DecisionInput, key: InstanceKey) -> Advice:
     if not steps and record is not None and record.failed_kind is RecoveryKind.REJOIN:
         steps = [ByHand(f"correct the error that stopped the last rejoin of {key}")]
     return dry_runs.prepend_mode_change(inputs, key, Advice.of(*steps, advised.rejoin(key)))
+
+
+def _advise_keeping_data(inputs: DecisionInput, server: Instance, primary: Instance) -> Advice:
+    """Advise what spares a rebuild if a server only lacks transactions: another source for them, or its own ID."""
+    if inputs.cluster.drift_of(server) or not isinstance(compare(server, primary), Same):
+        return NO_ADVICE
+    if server.has_missed_transactions or never_sent(server, primary):  # It would apply them out of order.
+        return NO_ADVICE
+    if lost_own(server, primary):  # With the ID of the primary, all of the primary's transactions seem to be its own.
+        is_twin = find_id_twin(inputs.cluster.snapshot, server, primary.key) and not server.is_receiving
+        new_id = by_hand(NEW_SERVER_ID.format(server=server.key)).then(advised.rejoin(server.key))
+        return dry_runs.prepend_mode_change(inputs, server.key, new_id) if is_twin else NO_ADVICE
+    if not why_cannot_catch_up(server, primary):
+        return NO_ADVICE
+    for member in inputs.cluster.with_role(Role.REPLICA):
+        source = member.reading
+        if source is None or not member.replicates or member.record.drift or never_sent(source, primary):
+            continue
+        readings = replace(inputs, cluster=as_read_bottom_up(inputs.cluster, server.key, source.key))
+        move = advised.relocate(server.key, source.key).that("fetches the purged transactions from there")
+        if advice := dry_runs.advise_change(readings, ChangeRequest(ChangeKind.RELOCATE, server.key, source.key), move):
+            return advice.then(WaitUntil(f"{server.key} has caught up"), advised.relocate(server.key, primary.key))
+    return NO_ADVICE
 
 
 def _can_match_by_commit_times(inputs: DecisionInput, server: Instance) -> bool:

@@ -9,10 +9,12 @@ from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.servers.replicate_from import find_id_twin
 from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.rules.advice import dry_runs, rejoin
+from services.recovery.core.rules.advice.password import advise_new_password
 from services.recovery.core.rules.advice.problem import Problem, find_reported_channel, is_primary
 from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import DecisionInput
 from services.shared.advice.advice import NO_ADVICE, Advice, StopClients, WaitUntil, by_hand
+from services.shared.advice.login import account_remedy, may_have_old_password
 from services.shared.advice.replication import (
     MISSING_DATA,
     NEW_SERVER_ID,
@@ -24,7 +26,6 @@ from services.shared.mysql.extra_transactions import Same, compare, why_cannot_c
 from services.shared.topology.channel import NO_CONFLICT_ERRORS, UNREADABLE_RELAY_LOG, ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED
 
 _RESTARTED: Final = Advice.of(WaitUntil("the status shows that it replicates again"))
@@ -68,20 +69,16 @@ def advise_stopped_channel(problem: Problem, replica: Instance, inputs: Decision
         return rejoin.advise_rejoin_or_rebuild(inputs, replica.key)
 
     if channel.has_account_error and problem.manual:
-        return problem.manual.then(
-            advised.restart_replication(replica.key, dry_runs.get_channel_argument(channel.name, replica))
-        )
+        return advise_refused_login(channel, replica, inputs)
     if refetch := _advise_new_relay_log(channel, replica, inputs):
         return refetch
     start = dry_runs.advise_channel_start(channel.name, replica, inputs)
+    if separation := _advise_duplicate_replica(channel, replica, inputs):
+        return separation.then(*start.steps)
     if problem.manual:
         return problem.manual.then(*start.steps)
     if problem.kind is not FindingKind.REPLICA_BROKEN:
         return start or (NO_ADVICE if channel.has_stopped_thread else _RESTARTED)
-    if channel.source_lacks_binlogs and (duplicate := _find_duplicate_replica(replica, channel, inputs)):
-        # A source disconnects a replica when another one with its identity connects, so a start alone would swap them.
-        separate = f"stop replication on {duplicate}, or give it another server_id and UUID than {replica.key}"
-        return by_hand(separate).then(*start.steps)
     remedy = by_hand(stopped_thread_remedy(replica.key, channel)).then(*start.steps)
     if channel.sql_errno in MISSING_DATA:
         rebuild = rejoin.advise_rebuild(inputs, replica.key).when(
@@ -89,6 +86,16 @@ def advise_stopped_channel(problem: Problem, replica: Instance, inputs: Decision
         )
         return remedy.then(advised.verify(replica.key)) | rebuild
     return remedy | _advise_skip_or_rebuild(channel, replica, inputs)
+
+
+def advise_refused_login(channel: ReplicationChannel, replica: Instance, inputs: DecisionInput) -> Advice:
+    """Advise on a channel whose source refuses its account. A new password is the usual cause, and affects all."""
+    restart = advised.restart_replication(replica.key, dry_runs.get_channel_argument(channel.name, replica))
+    by_sql = by_hand(account_remedy(channel)).then(restart)
+    if not may_have_old_password(channel):
+        return by_sql
+    renewal = advise_new_password(channel.source, has_account=inputs.cluster.means.has_replication_account)
+    return dry_runs.prepend_mode_change(inputs, replica.key, renewal) | by_sql.when("the password is unchanged")
 
 
 def _advise_missing_transactions(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:
@@ -114,15 +121,21 @@ def _advise_new_relay_log(channel: ReplicationChannel, replica: Instance, inputs
     return dry_runs.advise_channel_change(ChangeKind.REPOINT, advised.repoint, channel.name, replica, inputs)
 
 
-def _find_duplicate_replica(
-    replica: Instance, channel: ReplicationChannel, inputs: DecisionInput
-) -> InstanceKey | None:
-    """Return another replica of the same source that has the same server ID or UUID, if any."""
+def _advise_duplicate_replica(channel: ReplicationChannel, replica: Instance, inputs: DecisionInput) -> Advice:
+    """Advise a new identity for a replica whose connection has failed, if a sibling has its server ID or UUID.
+
+    A source disconnects a replica when another one with its identity connects, so a start alone would swap them.
+    """
+    if channel.is_receiving or channel.is_receiver_stopped_cleanly:
+        return NO_ADVICE
     for other in inputs.cluster.snapshot.direct_replicas(channel.source):
-        has_same_uuid = bool(other.server_uuid) and other.server_uuid == replica.server_uuid
-        if other.key != replica.key and other.is_receiving and (has_same_uuid or other.server_id == replica.server_id):
-            return other.key
-    return None
+        if other.key == replica.key or not other.responds:
+            continue
+        if other.server_uuid and other.server_uuid == replica.server_uuid:
+            return by_hand(f"{NEW_UUID.format(server=replica.key)}, because {other.key} has the same")
+        if other.server_id and other.server_id == replica.server_id:
+            return by_hand(f"{NEW_SERVER_ID.format(server=replica.key)}, because {other.key} has the same")
+    return NO_ADVICE
 
 
 def why_not_start(channel: ReplicationChannel, replica: Instance, inputs: DecisionInput) -> str:

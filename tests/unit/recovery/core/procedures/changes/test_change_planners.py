@@ -378,3 +378,34 @@ def test_primary_is_recognised_while_discovery_lists_it_under_another_name(is_sa
     cluster = cluster_of(ALIVE, listed, record=record_of(replace(ALIVE, key=key("alias"))))
     request = ChangeRequest(K.DRAIN_CLIENTS, listed.key, timeout=timedelta(seconds=1))
     assert plan_change(ChangeContext(cluster, request)).refusal is refusal
+
+
+REPL = ServerDetails(replication_user="repl")
+
+
+def test_new_password_goes_to_refused_replicas_first_and_only_to_channels_of_that_account() -> None:
+    refused = running("c", io_state=ThreadState.CONNECTING, io_errno=1045)
+    other_account, down = running("b", settings=ChannelSettings(user="backup")), running("d", reading=UNREADABLE)
+    plan = planned(K.SET_PASSWORD, running(), other_account, refused, down, of="p", details=REPL)
+    assert [(step.instance, step.lane) for step in plan.steps] == [(key("c"), 1), (key("a"), 1)]
+    assert [left.instance for left in plan.left_out] == [key("d")]
+
+
+@pytest.mark.parametrize(
+    ("server", "starts"),
+    [
+        (running(), ["START REPLICA IO_THREAD"]),
+        (running(sql_state=OFF), ["START REPLICA IO_THREAD"]),
+        (stopped(), []),
+        (running(io_state=OFF, io_errno=1045), ["START REPLICA IO_THREAD"]),
+        (mariadb_replica("a", io_state=ON), ["START ALL SLAVES"]),
+    ],
+)
+def test_new_password_starts_no_thread_that_an_operator_has_stopped(server: Instance, starts: list[str]) -> None:
+    statements = sent(planned(K.SET_PASSWORD, server, details=REPL))
+    assert [statement for statement in statements if statement.startswith("START")] == starts
+
+
+@pytest.mark.parametrize("details", [ServerDetails(), replace(REPL, has_other_password=True)])
+def test_password_that_the_leader_lacks_is_given_to_no_replica(details: ServerDetails) -> None:
+    assert planned(K.SET_PASSWORD, running(), of="p", details=details).refusal is R.NO_CREDENTIALS

@@ -105,7 +105,10 @@ def test_switchover_is_advised_only_if_its_dry_run_passes() -> None:
 def test_silent_primary_is_waited_for_only_if_its_failover_would_be_allowed() -> None:
     servers = primary(), replica("a")
     assert steps(advice(K.UNREACHABLE_PRIMARY, *servers, about="p")) == [WaitUntil]
-    assert steps(advice(K.UNREACHABLE_PRIMARY, *servers, about="p", promotion_ignore_hosts=(".",))) == [StartServer]
+    barred = advice(K.UNREACHABLE_PRIMARY, *servers, about="p", mode=Mode.OBSERVE)
+    refused = advice(K.UNREACHABLE_PRIMARY, *servers, about="p", promotion_ignore_hosts=(".",))
+    for given in (barred, refused):
+        assert [[type(step) for step in option.steps] for option in given.options] == [[StartServer]]
 
 
 def test_advice_survives_its_message() -> None:
@@ -221,8 +224,38 @@ def test_replica_that_a_copy_of_it_has_disconnected_is_not_rebuilt() -> None:
     original = replica("a", 80, **REFUSED)
     copy = replica("b", io_state=ThreadState.ON, server_id=original.server_id)
     text = advice(K.REPLICA_BROKEN, UP, original, copy).text
-    assert text.startswith("stop replication on b:3306, or give it another server_id")
+    assert text.startswith("give a:3306 its own server_id")
+    assert "because b:3306 has the same" in text
     assert "rebuild" not in text
+
+
+def test_replica_that_keeps_reconnecting_with_the_id_of_its_sibling_needs_no_other_network() -> None:
+    twin = replica("a", io_state=ThreadState.CONNECTING, server_id=B.server_id)
+    given = advice(K.REPLICA_NOT_RECEIVING, UP, twin, B, manual=by_hand("check the network"))
+    assert given.text.startswith("give a:3306 its own server_id")
+
+
+@pytest.mark.parametrize(
+    ("sibling", "first_step"),
+    [
+        pytest.param(B, "server relocate a --below b", id="has them"),
+        pytest.param(replace(B, purged_gtid_set=gtids(90)), "server rebuild a", id="has purged them too"),
+        pytest.param(replace(B, reading=UNREADABLE), "server rebuild a", id="is down"),
+        pytest.param(replica("b", io_state=ThreadState.OFF), "server rebuild a", id="is stopped"),
+    ],
+)
+def test_purged_transactions_are_fetched_from_a_sibling_that_can_send_them(sibling: Instance, first_step: str) -> None:
+    behind = replica("a", 80, heartbeat_period=timedelta(seconds=1), **REFUSED)
+    given = advice(K.REPLICA_BROKEN, replace(UP, purged_gtid_set=gtids(90)), behind, sibling)
+    assert steps(given)[0] == first_step
+    assert "server rebuild a" in given.text
+
+
+def test_replica_with_errant_transactions_is_rebuilt_although_a_sibling_has_the_purged_ones() -> None:
+    errant = f"{A.server_uuid}:1-5"
+    behind = replica("a", 80, heartbeat_period=timedelta(seconds=1), **REFUSED)
+    behind = replace(behind, executed_gtid_set=f"{gtids(80)},{errant}", errant_gtid_set=errant)
+    assert "relocate" not in advice(K.REPLICA_BROKEN, replace(UP, purged_gtid_set=gtids(90)), behind, B).text
 
 
 def test_replica_that_its_intermediate_source_would_refuse_is_sent_to_the_primary() -> None:
@@ -312,9 +345,13 @@ def test_skip_is_not_advised_if_the_transaction_is_not_the_cause(error: int) -> 
     assert "skip" not in advice(K.REPLICA_BROKEN, UP, failed).text
 
 
-def test_refused_login_is_repaired_before_the_restart() -> None:
-    given = advice(K.REPLICA_NOT_RECEIVING, UP, replica("a", io_errno=1045), manual=by_hand("store the password"))
-    assert given.text == "store the password; then `primacy server replication restart a:3306`"
+@pytest.mark.parametrize(("has_account", "work"), [(True, "current password"), (False, "set mysql.replication_user")])
+def test_refused_password_is_renewed_on_all_replicas(has_account: bool, work: str) -> None:
+    refused = replica("a", io_errno=1045)
+    given = advice(K.REPLICA_NOT_RECEIVING, UP, refused, manual=by_hand("store it"), has_account=has_account)
+    assert steps(given) == [ByHand, "server replication set-password p"]
+    assert work in given.steps[0].text
+    assert given.options[1].steps[-1] == advised.restart_replication(refused.key)
 
 
 def test_writes_are_not_advised_on_a_primary_that_has_lost_transactions() -> None:
@@ -335,7 +372,7 @@ def test_set_back_server_that_is_not_the_primary_is_saved_and_rebuilt() -> None:
 def test_commits_that_wait_name_a_refused_login_before_a_server_that_is_down(error: int, remedy: str) -> None:
     refused = replica("b", io_state=ThreadState.CONNECTING, io_errno=error)
     given = advice(K.NO_WRITABLE_PRIMARY, UP, replace(A, reading=UNREADABLE), refused, about="p")
-    assert steps(given) == [ByHand, "server replication restart b"]
+    assert steps(given) == [ByHand, f"server replication {'set-password p' if error == 1045 else 'restart b'}"]
     assert remedy in given.recommended.text
 
 
