@@ -27,6 +27,10 @@ _FIRST_LOOKUP_SHARE: Final = 0.3
 """The part of a timeout in which DNS is preferred to a stored address, at which the server may no longer be."""
 _NEXT_ATTEMPT_S: Final = 0.35
 """The kernel repeats a lost SYN only after a second, so a short outage would seem that much longer."""
+_SYN_REPEATED_S: Final = 1.0
+_LOCAL_TIMEOUT_S: Final = 1.3
+"""While an agent holds its server's replies, it admits a node on the same host by the port of each connection. So the
+first SYN of every attempt gets no answer, and a timeout of a second would end just before the second one does."""
 ACCEPTED_ATTEMPTS: Final = 10
 """How many connections the last address of a deleted name may accept. A dying server still accepts a few, and a live
 one blocks this host after `max_connect_errors` (100) without a login."""
@@ -219,7 +223,8 @@ ADDRESSES: Final = AddressCache()
 
 def open_socket(addresses: Addresses, timeout_s: float) -> socket.socket:
     """Return the first connection of overlapping attempts (RFC 8305), or raise `OSError`."""
-    deadline_s, candidates = time.monotonic() + timeout_s, deque(addresses)
+    start_s, candidates = time.monotonic(), deque(addresses)
+    deadline_s = start_s + timeout_s
     with selectors.PollSelector() as selector, ExitStack() as attempts:
         while (left_s := deadline_s - time.monotonic()) > 0:
             target = candidates[0]
@@ -229,6 +234,8 @@ def open_socket(addresses: Addresses, timeout_s: float) -> socket.socket:
                 attempt.setblocking(False)
                 with suppress(BlockingIOError):
                     attempt.connect(target[1])
+                if timeout_s >= _SYN_REPEATED_S and attempt.getsockname()[0] == target[1][0]:
+                    deadline_s = max(deadline_s, start_s + _LOCAL_TIMEOUT_S)
                 selector.register(attempt, selectors.EVENT_WRITE, (attempt, target))
                 for ready, _ in selector.select(min(left_s, _NEXT_ATTEMPT_S)):
                     attempt, target = selector.unregister(ready.fd).data

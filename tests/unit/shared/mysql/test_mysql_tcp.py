@@ -3,6 +3,7 @@ from __future__ import annotations
 import queue
 import socket
 import threading
+import time
 
 import pytest
 
@@ -180,3 +181,11 @@ def test_stored_address_of_a_deleted_name_is_not_used() -> None:
     cache, stored = cache_after_restart(KEY.port, socket.EAI_NONAME)
     with pytest.raises(socket.gaierror):
         cache.resolve(stored.key, 30, max_age_s=60)
+
+
+def test_connection_within_a_host_outlasts_the_repetition_of_its_syn() -> None:
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
+        start_s = time.monotonic()
+        with pytest.raises(TimeoutError):
+            open_socket([(socket.AF_INET, full.getsockname())], 1)
+        assert time.monotonic() - start_s > 1.2
