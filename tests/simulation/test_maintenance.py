@@ -129,30 +129,28 @@ def test_released_cluster_raises_no_alarm_although_its_policy_names_strict() -> 
     run(script, PAIR, DEGRADING, node_count=1)
 
 
-@pytest.mark.parametrize("command", ["apply", "delete"])
-def test_each_command_that_leaves_the_mode_act_waits_for_the_release(command: str, tmp_path: Path) -> None:
+def test_deletion_of_a_policy_waits_for_the_release() -> None:
     async def script(fleet: Fleet) -> None:
         cluster, run_command = fleet.clusters[0], fleet.workstation.run
-        if command == "apply":
-            file = tmp_path / "fleet.toml"
-            file.write_text('[policy]\nmode = "observe"\ndurability = "strict"\ndegrade_after = "5s"\n')
-            assert await run_command(f"apply {file} --reason test"), fleet.workstation.refusal
-        else:
-            assert await run_command(f"policy set {cluster.cluster_id} --mode act")
-            assert await run_command("policy set fleet --mode observe")
-            assert cluster.rightful.variables.timeout_s > 86_400
-            assert await run_command(f"policy delete {cluster.cluster_id}"), fleet.workstation.refusal
+        assert await run_command(f"policy set {cluster.cluster_id} --mode act")
+        assert await run_command("policy set fleet --mode observe")
+        assert cluster.rightful.variables.timeout_s > 86_400
+        assert await run_command(f"policy delete {cluster.cluster_id}"), fleet.workstation.refusal
         assert cluster.rightful.variables.timeout_s <= 10
 
     run(script, PAIR, DEGRADING, node_count=1)
 
 
-def test_servers_are_not_released_in_an_outage() -> None:
+@pytest.mark.parametrize("command", ["policy set fleet --mode observe", "apply {file} --reason test"])
+def test_servers_are_not_released_in_an_outage(command: str, tmp_path: Path) -> None:
+    file = tmp_path / "fleet.toml"
+    file.write_text('[policy]\nmode = "observe"\ndurability = "strict"\ndegrade_after = "5s"\n')
+
     async def script(fleet: Fleet) -> None:
         await enter(fleet, "off")
         fleet.clusters[0].rightful.kill()
         await wait(fleet, 5)
-        assert await fleet.workstation.run("policy set fleet --mode observe")
+        assert await fleet.workstation.run(command.format(file=file)), fleet.workstation.refusal
         assert "keeps the settings of primacy" in fleet.workstation.output
         assert await fleet.workstation.run("policy set fleet --mode act")
         assert await fleet.workstation.run("setting set recoveries on")
