@@ -9,6 +9,7 @@ import pytest
 from primacy.recovery.v1 import health_pb2
 
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.runtime.clock import utc_now
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Action, Agents
 from tests.simulation.fleet import Fleet
@@ -118,6 +119,49 @@ def test_primary_that_dies_with_forced_writes_is_not_replaced() -> None:
             node.start()
         await wait(fleet, 30)
         assert (cluster.is_degraded, cluster.published) == (True, primary)
+
+    run(script, PAIR, DEGRADING)
+
+
+@pytest.mark.parametrize("is_forced", [True, False])
+def test_failover_waits_for_the_only_node_that_may_have_forced_writes(is_forced: bool) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, (survivor, *others) = fleet.clusters[0], fleet.nodes
+        primary, replica = cluster.members
+        for node in others:
+            node.kill()
+        await replica.channel.stop(receiver=True, applier=False)  # A restart of the replica would void the proof.
+        await wait(fleet, 10)
+        if is_forced:
+            assert await force(fleet), fleet.workstation.refusal
+            assert await writes_resume(fleet, 3)
+        with fleet.world.cut(survivor.host):  # A simulated node would not keep its orders in a restart.
+            primary.kill()
+            for node in others:
+                node.start()
+            await wait(fleet, 20)
+            assert cluster.published is primary
+            assert "may have forced writes" in " ".join(story_on(others[0]).why)
+        await wait(fleet, 15)
+        assert cluster.published is (primary if is_forced else replica)
+
+    run(script, PAIR, DEGRADING)
+
+
+def test_failover_needs_no_report_if_one_node_has_kept_running() -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, (lost, _, rebooted) = fleet.clusters[0], fleet.nodes
+        primary, replica = cluster.members
+        failure_time = utc_now()
+        for process in (lost, rebooted, primary):
+            process.kill()
+        await wait(fleet, 10)
+        rebooted.start()
+        assert await writes_resume(fleet, 15)
+        assert cluster.published is replica
+        unwatched_until = rebooted.recovery.app.node.leaderless.unwatched_until  # The other node may be the leader.
+        assert unwatched_until is not None
+        assert unwatched_until < failure_time
 
     run(script, PAIR, DEGRADING)
 

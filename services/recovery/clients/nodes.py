@@ -28,7 +28,7 @@ from services.recovery.health import group, reach
 from services.recovery.health.readiness import report_other_group
 from services.recovery.ports import RouterPort
 from services.recovery.settings import RecoverySettings
-from services.shared.mapping import mapping
+from services.shared.mapping import mapping, time_from_proto, time_to_proto
 from services.shared.runtime.clock import from_wall, monotonic_s, until_tick_s, utc_now
 from services.shared.runtime.rpc.assembly import OpenChannel
 from services.shared.runtime.rpc.grpc_client import response_or_none
@@ -96,6 +96,8 @@ class GroupWatch:
         self._behind_since: tuple[datetime, float] | None = None
         """Since when a peer has read more servers than this node, also in monotonic time."""
         self._cut_off: reach.CutOff | None = None
+        self._start_time = node.leaderless.unwatched_until = utc_now()
+        """The earliest start of this process, and of those that have reported to it."""
         self._may_lead = True
         """As last known; False for a node with preference 0."""
 
@@ -190,7 +192,8 @@ class GroupWatch:
             holds_lease=holds_lease and self._feeds.serving,
             has_readings=blindness is None,
             reach=self._reach,
-            forced_writes=map(_order_to_proto, node.leaderless.orders.get(node.name, ())),
+            forced_writes=map(_order_to_proto, self._list_orders()),
+            start_time=time_to_proto(self._start_time),
             has_fencing_hook=bool(node.side_effects.hooks.at(HookPoint.FENCE)),
             checked_cluster_ids=self._logins.checked,
             login_problems={
@@ -206,6 +209,12 @@ class GroupWatch:
                 *self._host_problems,
             ],
         )
+
+    def _list_orders(self) -> list[ForcedWrites]:
+        """Return the orders to report. Those of other nodes are included, because the leader may never reach them."""
+        state = self._node.state
+        orders = self._node.leaderless.list_unrecorded(state.records)
+        return [order for order in orders if order.cluster_id in state.primaries or not state.ready]
 
     def _blindness(self) -> Condition | None:
         # The readings of a node that reaches no server would show a false outage.
@@ -281,6 +290,13 @@ class GroupWatch:
 
     async def read_reports(self) -> None:
         await asyncio.gather(*map(self._read_report, self._members))
+        self._note_unwatched_time()
+
+    def _note_unwatched_time(self) -> None:
+        leaderless = self._node.leaderless
+        has_unheard_node = any(member.name not in leaderless.orders for member in self._members)
+        if self._status is not None:  # Otherwise the members may not be known.
+            leaderless.unwatched_until = self._start_time if has_unheard_node else None
 
     async def _read_report(self, member: consensus_pb2.Member) -> None:
         response = None
@@ -294,6 +310,8 @@ class GroupWatch:
         leaderless.silent_nodes = {other.name for other in self._members if not self._reports.get(other.name)}
         if response is not None:
             leaderless.orders[member.name] = list(map(_order_from_proto, response.report.forced_writes))
+            if response.report.HasField("start_time"):
+                self._start_time = min(self._start_time, time_from_proto(response.report.start_time))
 
     async def _check_node(self) -> None:
         settings, name = self._settings, self._node.name

@@ -151,6 +151,8 @@ class RecoveryNode:
             asks_for_rewinds=self.agents.asks_for_rewinds,
             copy_hosts=self.agents.copy_host,
             server_policy=self.policies.policy,
+            unwatched_until=lambda: self.leaderless.unwatched_until,
+            was_forced=lambda server_uuid: self.leaderless.was_forced(server_uuid, self.state.records),
         )
 
     def cluster(self, cluster_id: str, snapshot: TopologySnapshot | None = None) -> Cluster:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.hooks import NO_HOOKS, HookPoint, Hooks
@@ -27,6 +27,9 @@ class Means:
         asks_for_rewinds: Returns whether the agent of a server asks for a rewind before each start of mysqld.
         copy_hosts: What the agents on the database hosts report about their ability to copy a server.
         server_policy: Returns the policy of a server in a cluster. None: every server has the policy of its cluster.
+        unwatched_until: Returns the time until which all known nodes were off, if a further node has not reported
+            since, and so may have forced writes; otherwise None.
+        was_forced: Returns whether a node has forced the writes of a server, by its UUID, which is not recorded yet.
     """
 
     hooks: Hooks = NO_HOOKS
@@ -38,6 +41,8 @@ class Means:
     asks_for_rewinds: Callable[[InstanceKey], bool] = lambda _: False
     copy_hosts: CopyHosts = no_copy_host
     server_policy: Callable[[str, InstanceKey], Policy] | None = None
+    unwatched_until: Callable[[], datetime | None] = lambda: None
+    was_forced: Callable[[str], bool] = lambda _: False
 
     def get_hooks(self, options: RecoveryOptions) -> Hooks:
         """Return the hooks of a recovery with these options. A request cannot skip the fencing hooks."""

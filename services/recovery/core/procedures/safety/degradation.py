@@ -81,7 +81,27 @@ def why_not_in_sync(situation: Situation) -> str:
         return f"the cluster is degraded, so only {primary.key} may have the writes since {moment(degrade_time)}"
     if cluster.record is None and cluster.restored is not None:
         return f"primacy was restored from a backup, and has not confirmed {primary.key} as the primary since"
-    return _why_unreplicated(situation)
+    return _why_possibly_forced(situation) or _why_unreplicated(situation)
+
+
+def _why_possibly_forced(situation: Situation) -> str:
+    """Return a message if an order to force writes, which the journal lacks, may have ended the primary's wait.
+
+    Example:
+    1. The nodes n2 and n3 are off, and the replica stops receiving. An operator forces writes on n1.
+    2. n1 and the primary lose power. n2 and n3 start, with a last reading of the primary that shows semi-sync.
+    3. Only n1 has the order, so that reading proves nothing until n1 has reported.
+
+    If any node has run since the reading, the hosts were not off, as the command requires. Such an order cannot be told
+    from the ordinary loss of a site, so it must not delay a failover: see `forced_writes.py`.
+    """
+    means, primary = situation.cluster.means, situation.primary
+    if means.was_forced(primary.server_uuid):  # A failover may be running when the order arrives.
+        return f"an operator has forced writes on {primary.key}, so only that server may have them"
+    start_time, seen_time = means.unwatched_until(), primary.reading.last_seen_time
+    if not situation.policy.is_strict or start_time is None or seen_time is None or seen_time >= start_time:
+        return ""
+    return "the running nodes were off when the primary failed, and a node that is still down may have forced writes"
 
 
 def why_interrupted(situation: Situation) -> str:
