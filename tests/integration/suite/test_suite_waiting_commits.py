@@ -41,10 +41,10 @@ class Shop:
         errors = pymysql.MySQLError, grpc.aio.AioRpcError
         return await eventually(condition, within=40, retry_on=errors, message=logs)
 
-    def workers(self, *servers, privileged=False):
-        """Return more clients than the server has connections, which write 40 times a second together."""
+    def workers(self, *servers, privileged=False, rate=40):
+        """Return more clients than the server has connections, which write `rate` times a second together."""
         account = self.fleet.credentials.root if privileged else None
-        return Crowd(servers, writers=60, tick_s=1.5, per_request=True, account=account)
+        return Crowd(servers, writers=60, tick_s=60 / rate, per_request=True, account=account)
 
     async def commits(self, crowd):
         count = crowd.count
@@ -103,6 +103,37 @@ async def test_new_leader_ends_the_wait_on_a_full_server(lab, tmp_path, flavor):
             await replica.start()
             await shop.until(shop.is_in_sync)
         assert not await crowd.lost_ids(primary)
+
+
+@pytest.mark.mariadb
+async def test_only_node_restarts_while_the_server_is_full(lab, tmp_path, request):
+    async with protected(lab, tmp_path, Flavor.MARIADB) as shop:
+        (primary, replica), node = shop.fleet, shop.suite.node(1)
+        with shop.workers(primary, privileged=True) as crowd:
+            await shop.commits(crowd)
+            node.kill()
+            replica.kill()
+            await shop.until(lambda: is_full(primary))
+            node.start()
+            reason = "privileged clients have also taken the administrator's connection, so no login succeeds"
+            request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
+            await shop.commits(crowd)
+
+
+@pytest.mark.mysql
+async def test_wait_ends_on_a_new_primary_that_clients_fill_before_a_replica_connects(lab, tmp_path):
+    async with protected(lab, tmp_path, Flavor.MYSQL, "p -> r1 r2") as shop:
+        primary, successor, _ = shop.fleet
+        await Operator(shop.suite, shop.fleet).run("server rule set {r1} prefer")
+        await shop.suite.caught_up()
+        # The lock keeps the other replica from connecting in time.
+        lock = f"ALTER USER '{shop.fleet.credentials.replication.user}'@'%' ACCOUNT LOCK"
+        unlogged = "SET sql_log_bin = 0", "SET GLOBAL super_read_only = OFF", lock
+        await successor.execute(*unlogged, "SET GLOBAL super_read_only = ON")
+        with shop.workers(successor, privileged=True, rate=200) as crowd:
+            primary.kill()
+            await shop.until(lambda: is_full(successor))
+            await shop.commits(crowd)
 
 
 @pytest.mark.mariadb
@@ -186,22 +217,32 @@ async def test_ended_replica_is_not_waited_for(lab, tmp_path, flavor):
 
 
 @pytest.mark.parametrize(
-    ("flavor", "stop_s"),
+    ("flavor", "stop_s", "nodes"),
     [
-        pytest.param(Flavor.MYSQL, 3.2, marks=pytest.mark.mysql),
-        pytest.param(Flavor.MARIADB, 0.9, marks=pytest.mark.mariadb),
+        pytest.param(Flavor.MYSQL, 3.2, 1, marks=pytest.mark.mysql),
+        pytest.param(Flavor.MARIADB, 0.9, 1, marks=pytest.mark.mariadb),
+        pytest.param(Flavor.MARIADB, 0.9, 3, marks=pytest.mark.mariadb, id="new-leader"),
     ],
 )
-async def test_stuttering_replica_causes_one_degradation(lab, tmp_path, flavor, stop_s):
-    async with protected(lab, tmp_path, flavor) as shop:
+async def test_stuttering_replica_causes_one_degradation(lab, tmp_path, flavor, stop_s, nodes):
+    async with protected(lab, tmp_path, flavor, nodes=nodes) as shop:
         primary, replica = shop.fleet
-        with Crowd([primary], writers=2, tick_s=0.05) as crowd:
-            await shop.commits(crowd)
-            for _ in range(round(25 / (stop_s + 0.3))):
+
+        async def stutter(length_s):
+            for _ in range(round(length_s / (stop_s + 0.3))):
                 replica.stop()
                 await asyncio.sleep(stop_s)  # The fault itself.
                 replica.resume()
                 await asyncio.sleep(0.3)
+
+        with Crowd([primary], writers=2, tick_s=0.05) as crowd:
+            await shop.commits(crowd)
+            await stutter(25)
+            count = 1
+            if nodes > 1:  # The new leader must not add one.
+                count = len(await shop.degradations())
+                (await shop.suite.leader()).kill()
+                await stutter(20)
             assert await shop.is_degraded()
             await shop.until(shop.is_in_sync)
-        assert len(await shop.degradations()) == 1
+        assert len(await shop.degradations()) == count

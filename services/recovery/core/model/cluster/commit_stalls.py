@@ -100,6 +100,11 @@ class CommitStalls:
         earlier = (time for time in self.degrade_times if degrade_time - time < _RELAPSE_TIME)
         return replace(self, degrade_times=(*earlier, degrade_time))
 
+    @staticmethod
+    def for_unseen_degradation(degrade_time: datetime, now: datetime) -> CommitStalls:
+        """Return what a follower assumes of a degraded cluster: only the leader knows whether the replicas stutter."""
+        return CommitStalls(lag_time=now, degrade_times=(degrade_time,))
+
     def is_on_probation(self, degrade_time: datetime, now: datetime) -> bool:
         """Return whether the degradation that began at `degrade_time` must last, because replicas lagged lately."""
         degrade_times = self.with_degradation(degrade_time).degrade_times

@@ -166,6 +166,11 @@ def test_probation_begins_again_when_the_replica_lags():
     assert probation_s(replace(stalls, lag_time=NOW + 103 * SECOND), NOW + 3 * SECOND) == 105
 
 
+def test_new_leader_keeps_the_replica_on_probation():
+    stalls = CommitStalls.for_unseen_degradation(NOW, NOW + 100 * SECOND)
+    assert probation_s(stalls, NOW) == 105
+
+
 def test_no_probation_after_a_crash_a_drain_or_with_a_fixed_delay():
     assert probation_s(stalled(0.3), NOW + SECOND) == 0
     assert probation_s(stalled(3), NOW + 60 * SECOND) == 0
