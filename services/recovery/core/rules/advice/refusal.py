@@ -258,7 +258,11 @@ def _build_loss_acceptance_steps(inputs: DecisionInput, failed: InstanceKey, *pr
     if policy.has_default_durability:
         request = promotion[0] if promotion else advised.failover(failed).that("promotes a replica")
         gives_up = ", and ".join(filter(None, (loss, request.gives_up)))
-        return [advised.accepting_loss(request).that(request.effect, gives_up=gives_up)]
+        accepted = advised.accepting_loss(request).that(request.effect, gives_up=gives_up)
+        if not policy.fence_required:
+            return [accepted]
+        waiver = dry_runs.build_policy_request(inputs, fence_required=False)  # `--accept-loss` waives no fence.
+        return [fence_by_hand(failed), waiver, accepted, *dry_runs.build_policy_restore_steps(inputs, "fence_required")]
     if policy.is_strict:
         values["durability"] = Durability.ASYNC
     if policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
