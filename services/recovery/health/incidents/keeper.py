@@ -16,7 +16,7 @@ from primacy.recovery.v1.incident_pb2 import Incident
 
 from services.recovery.controller.state import NodeState
 from services.recovery.health.incidents.status import Status, read_cluster_status, read_group_status
-from services.recovery.health.incidents.timeline import RECENT, SAMPLE_DELAY, add_phase
+from services.recovery.health.incidents.timeline import RECENT, SAMPLE_DELAY, add_phase, is_about_quorum
 from services.recovery.health.incidents.tracker import Tracker, is_draft
 from services.recovery.health.monitor import HealthMonitor
 from services.shared.group_version import GroupVersion
@@ -69,8 +69,12 @@ class IncidentKeeper:
 
     async def read_all(self) -> list[Incident]:
         """Return the incidents of the group. A follower may lack the last second."""
-        stored = await self._store.read()
-        return list({**stored, **self.current}.values() if self.leads else stored.values())
+        incidents = dict(await self._store.read())
+        if self.leads:
+            incidents |= self.current
+        elif not self._state.leadership.leader:  # The page about the lost quorum names an incident of this node.
+            incidents |= {key: incident for key, incident in self.current.items() if is_about_quorum(incident)}
+        return list(incidents.values())
 
     async def run(self) -> NoReturn:
         while True:

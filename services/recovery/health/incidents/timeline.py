@@ -13,6 +13,7 @@ from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.procedures.outage import find_outage_start
 from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
 from services.recovery.core.rules.decision.healing import has_lost_nothing
+from services.recovery.health.group import NO_QUORUM
 from services.recovery.health.incidents.status import Effect
 from services.recovery.health.observations import list_durations, state_of_effect
 from services.recovery.health.sentences import Sentence
@@ -55,6 +56,12 @@ def list_phases(incident: Incident, now: datetime) -> Iterator[tuple[datetime, d
 
 def list_statuses(incident: Incident) -> list[IncidentEntry]:
     return [entry for entry in incident.entries if entry.kind == IncidentEntry.KIND_STATUS]
+
+
+def is_about_quorum(incident: Incident) -> bool:
+    """Return whether the group has had no leader during an incident, for long enough to raise an alarm."""
+    is_critical = not incident.cluster_id and incident.verdict == VERDICT_CRITICAL
+    return is_critical and f"{NO_QUORUM} " in incident.problems
 
 
 def add_phase(incident: Incident, begin: datetime, effect: Effect) -> None:
@@ -106,7 +113,8 @@ def add_entry(incident: Incident, time: datetime, entry: IncidentEntry) -> None:
     incident.entries.append(entry)
     incident.entries.sort(key=lambda other: other.event_time.ToNanoseconds())
     if len(incident.entries) > MAX_ENTRIES:
-        middle = range(MAX_ENTRIES // 2, MAX_ENTRIES - 1)
+        present = list_statuses(incident)[-1]
+        middle = [place for place in range(MAX_ENTRIES // 2, MAX_ENTRIES - 1) if incident.entries[place] != present]
         del incident.entries[min(middle, key=lambda place: incident.entries[place].notable)]
         incident.omitted_entries += 1
 

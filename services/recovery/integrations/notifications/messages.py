@@ -14,8 +14,7 @@ from primacy.recovery.v1.recovery_pb2 import Narrative
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.health.group import NO_QUORUM
-from services.recovery.health.incidents.timeline import RECENT, SAMPLE_DELAY, list_statuses, with_sums
+from services.recovery.health.incidents.timeline import RECENT, SAMPLE_DELAY, is_about_quorum, list_statuses, with_sums
 from services.recovery.integrations.notifications.targets import Notification, Severity
 from services.recovery.messages.convert import narrative_of
 from services.shared.registry.items import moment
@@ -115,12 +114,6 @@ def _describe_end(incident: Incident) -> Notification:
         incident_id=incident.incident_id,
         resolves_above=0,
     )
-
-
-def is_about_quorum(incident: Incident) -> bool:
-    """Return whether the group has had no leader during an incident, for long enough to raise an alarm."""
-    is_critical = not incident.cluster_id and incident.verdict == health_pb2.VERDICT_CRITICAL
-    return is_critical and f"{NO_QUORUM} " in incident.problems
 
 
 def of_lost_quorum(incidents: Iterable[Incident], now: datetime, *, is_sender: bool) -> Iterator[Notification]:
