@@ -36,6 +36,8 @@ def advise_no_writer(problem: Problem, server: Instance, inputs: DecisionInput) 
         return advise_group_member(problem, server, inputs)
     if any(finding.instance == server.key and finding.actionable for finding in inputs.findings):
         return advise_default(Problem(problem.kind, server.key), server, inputs)
+    if server.is_offline and not server.read_only:
+        return dry_runs.advise_restoring_writes(inputs, server.key) if server.responds else problem.manual
     if not server.responds:
         return dry_runs.advise_failover(inputs, server.key) | problem.manual
     if server.leads:
