@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import json
 import os
 import shlex
@@ -232,6 +233,24 @@ class Sites:
             await server.set_read_only()
         return server
 
+    async def add_neighbor(self, server: Server) -> Server:
+        """Start an empty server at the next port of a server's host; it is not among `servers`.
+
+        Both get one agent, which must not have run yet.
+        """
+        disk = Disk(server.disk.path.parent / "neighbor" / "disk")
+        self._cleanup.callback(disk.close)
+        run("cp", "--archive", self._template.data, disk.path / "data")
+        server.agent = self._agent_on(server.host, server.disk, {"port": PORT + 1})
+        self._cleanup.callback(server.agent.kill)
+        neighbor = dataclasses.replace(
+            server, server_id=next(self._server_ids), disk=disk, port=PORT + 1, _process=None, _supervisor=None
+        )
+        self._cleanup.push_async_callback(neighbor.kill)
+        await neighbor.start()
+        await self._prepare_accounts(neighbor)
+        return neighbor
+
     async def _prepare_accounts(self, server: Server) -> None:
         if not server.mariadb:
             await server.sql(
@@ -252,13 +271,16 @@ class Sites:
         """Return the name or address that the first channels have for a source."""
         return source.host.address
 
-    def _agent_on(self, host: Host, disk: Disk) -> Agent:
+    def _agent_on(self, host: Host, disk: Disk, *neighbors: Mapping[str, object]) -> Agent:
         copies = copy_settings(disk.path / "data") if self.layout.agents_copy else {}
         name = f"{self._etc}/agent-{host.address}"
         settings = {
             "nodes": [node_address(site) for site in self.layout.node_sites],
             "tls": {"ca_file": f"{self._etc}/ca.pem", "key_file": f"{name}.key", "cert_file": f"{name}.pem"},
-            "servers": [{"port": PORT, "virtual_ips": VIRTUAL_IPS if self.layout.virtual_ips else (), **copies}],
+            "servers": [
+                {"port": PORT, "virtual_ips": VIRTUAL_IPS if self.layout.virtual_ips else (), **copies},
+                *neighbors,
+            ],
         }
         if self.layout.virtual_ips:
             self.network.add_to_lan(host)

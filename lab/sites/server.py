@@ -98,13 +98,13 @@ class Layout:
 
 
 def connect(
-    client: Host, address: str, account: Account, timeout_s: float, *, tls: bool = True
+    client: Host, address: str, account: Account, timeout_s: float, *, tls: bool = True, port: int = PORT
 ) -> pymysql.Connection[DictCursor]:
     """Open a connection with autocommit from a host; blocks."""
     with client.entered():
         return pymysql.connect(
             host=address,
-            port=PORT,
+            port=port,
             user=account.user,
             password=account.password,
             autocommit=True,
@@ -138,6 +138,7 @@ class Server:
     certificates: Path
     agent: Agent
     is_known_by_name: bool = False
+    port: int = PORT
     _process: ServerProcess | None = None
     _supervisor: asyncio.Task[None] | None = None
 
@@ -150,7 +151,7 @@ class Server:
 
     @property
     def endpoint(self) -> str:
-        return join_host_port(self.known_as, PORT)
+        return join_host_port(self.known_as, self.port)
 
     @property
     def site(self) -> str:
@@ -187,8 +188,8 @@ class Server:
             data=self.disk.path / "data",
             error_log=log,
             server_id=self.server_id,
-            port=PORT,
-            report_port=PORT,
+            port=self.port,
+            report_port=self.port,
         )
         if self.host.name:
             options = tuple(option for option in options if not option.startswith(_UNNAMED_HOST_OPTIONS))
@@ -200,7 +201,7 @@ class Server:
 
         async def spawn() -> ServerProcess:
             if self.layout.agents_copy and self.agent.running:
-                await self.agent.before_start(PORT)
+                await self.agent.before_start(self.port)
             with self.host.entered():
                 self._process = ServerProcess(with_host_files(self.host.etc, *command), directory=log.parent)
             return self._process
@@ -238,7 +239,9 @@ class Server:
         """Run statements as root in one session; return the rows of the last one."""
 
         def run() -> list[dict[str, Any]]:
-            with connect(self.host, self.host.address, self.root, timeout_s, tls=self._has_tls) as connection:
+            with connect(
+                self.host, self.host.address, self.root, timeout_s, tls=self._has_tls, port=self.port
+            ) as connection:
                 return self._execute(connection, statements)
 
         return await asyncio.to_thread(run)
@@ -247,7 +250,7 @@ class Server:
     async def session(self, *statements: str, account: Account | None = None) -> AsyncIterator[None]:
         """Run statements and keep their session, with its locks, until the end of the block."""
         login = self.host, self.host.address, account or self.root, 15
-        with await asyncio.to_thread(connect, *login, tls=self._has_tls) as connection:
+        with await asyncio.to_thread(connect, *login, tls=self._has_tls, port=self.port) as connection:
             await asyncio.to_thread(self._execute, connection, ("SET SESSION wait_timeout = 28800", *statements))
             yield
 
@@ -270,6 +273,7 @@ class Server:
         """
         options = [
             f"HOST='{through or source.known_as}'",
+            f"PORT={source.port}",
             f"USER='{account.user}'",
             f"PASSWORD='{account.password}'",
             f"SSL={int(not self.layout.stock_options)}",

@@ -6,7 +6,7 @@ import threading
 import time
 
 from lab.sites import SQL_ERRORS, Sites
-from lab.sites.server import connect
+from lab.sites.server import PORT, connect
 
 _PAUSE_S = 0.05
 _PATIENCE_S = 120
@@ -16,7 +16,7 @@ _PATIENCE_S = 120
 class SiteClients:
     """Writers that commit in groups, and a reader. Each keeps one connection, and ends at its first error."""
 
-    def __init__(self, sites: Sites, host, address, writers=8):
+    def __init__(self, sites: Sites, host, address, writers=8, port=PORT):
         self.acknowledged = set()
         self.errors = []
         self.read_time = 0.0
@@ -25,9 +25,9 @@ class SiteClients:
         self._waiting = {}
         self._closed = threading.Event()
         account = sites.credentials.app
-        self._writers = [connect(host, address, account, _PATIENCE_S) for _ in range(writers)]
-        self._spares = [connect(host, address, account, 0.2) for _ in range(writers)]
-        self._reader = connect(host, address, account, _PATIENCE_S)
+        self._writers = [connect(host, address, account, _PATIENCE_S, port=port) for _ in range(writers)]
+        self._spares = [connect(host, address, account, 0.2, port=port) for _ in range(writers)]
+        self._reader = connect(host, address, account, _PATIENCE_S, port=port)
         self.pause_writes = False
         work = [(self._read, self._reader), *((self._write, writer) for writer in self._writers)]
         self._threads = [threading.Thread(target=self._repeat, args=job, daemon=True) for job in work]

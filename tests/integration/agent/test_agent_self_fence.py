@@ -1,5 +1,6 @@
 """A primary that is cut off together with its clients holds back its replies, and a healthy one never does."""
 
+import asyncio
 import contextlib
 import signal
 import time
@@ -118,6 +119,44 @@ async def test_clients_are_disconnected_before_a_fence_by_sql():
             assert not clients.acknowledged - await new.rows()
             assert clients.read_time < commit_time
         await eventually(lambda: old.sql("SELECT 1"), within=60, retry_on=SQL_ERRORS)
+
+
+@pytest.mark.mariadb
+async def test_two_primaries_on_one_host_are_held_independently():
+    async with deploy(replace(PAIR, node_sites=("dc3",)), applications=False) as sites:
+        old = await sites.primary()
+        (replica,) = (server for server in sites.servers if server is not old)
+        neighbor, its_replica = await asyncio.gather(sites.add_neighbor(old), sites.add_neighbor(replica))
+        await its_replica.replicate_from(neighbor, sites.credentials.replication)
+        await sites.require(f"discover {neighbor}")
+        await sites.require(f"server read-only {neighbor} off --reason installation")
+        await sites.run_agents(sites.servers)
+        for primary in (old, neighbor):
+            await await_report(sites, primary, self_fence_armed=True)
+
+        host = old.host
+        with (
+            SiteClients(sites, host, host.address) as clients,
+            SiteClients(sites, host, host.address, port=neighbor.port) as others,
+        ):
+            await await_progress(clients)
+            with sites.network.blocked(host.address, old.port):
+                new, commit_time = await await_successor(sites, old)
+                await clients.cancel()
+                await await_progress(others)
+                assert f"sport {neighbor.port}" not in list_rules(old)
+
+                # The neighbor's own hold begins and ends, without an error, and the first one stays.
+                with stopped_nodes(sites), sites.network.blocked(host.address, neighbor.port):
+                    await eventually(lambda: f"sport {neighbor.port}" in list_rules(old), within=20)
+                await await_progress(others)
+                assert f"sport {old.port}" in list_rules(old)
+            await eventually(lambda: clients.have_ended, within=60, message=lambda: old.agent.log)
+            await await_progress(others)
+
+            assert not others.errors
+            assert not clients.acknowledged - await new.rows()
+            assert clients.read_time < commit_time
 
 
 def list_rules(server):
