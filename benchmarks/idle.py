@@ -4,8 +4,8 @@ Three nodes of five services watch a primary and two replicas with the default s
 is measured after everything has settled; the leader needs most. Memory is the proportional set size (PSS) of the leader
 after the other nodes were killed, so that it does not share its libraries with them.
 
-`NODES=1` measures a node without a group. `AGENT=1` measures the agent of the primary instead; its memory is the
-resident set size.
+`NODES=1` measures a node without a group. `AGENT=1` measures the agent of the primary instead, with the programs that
+it runs; its memory is the resident set size. `FLAVOR=mariadb` chooses the servers.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Final
 import psutil
 
 from benchmarks.report import progress, report_value
-from lab import Lab
+from lab import Flavor, Lab
 from lab.nodes.agent import agent_of
 from lab.nodes.suite import Suite, SuiteNode
 from services.shared.runtime.config.nodes import Service
@@ -39,11 +39,18 @@ async def main() -> None:
     with tempfile.TemporaryDirectory(prefix="primacy-bench-") as directory:
         async with Lab() as lab:
             progress("starting the servers and the nodes")
-            fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
+            flavor = Flavor(os.environ.get("FLAVOR") or "mysql")
+            fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True)
             async with Suite(fleet, Path(directory), nodes=node_count, default_timers=True, forked=False) as suite:
                 await suite.settled(fleet, within=_START_S)
                 if os.environ.get("AGENT") == "1":
-                    async with agent_of(suite, Path(directory, "agent"), fleet.primary, interpreter=PYTHON) as agent:
+                    async with agent_of(
+                        suite,
+                        Path(directory, "agent"),
+                        fleet.primary,
+                        interpreter=PYTHON,
+                        allow_option_file=flavor is Flavor.MARIADB,  # The lab then installs `mariadbd` for it.
+                    ) as agent:
                         await _measure_agent(agent.process, seconds)
                     return
                 await asyncio.sleep(_SETTLE_S)  # Start-up work is not idle cost.
@@ -64,9 +71,12 @@ async def main() -> None:
 async def _measure_agent(agent: psutil.Process, seconds: float) -> None:
     await asyncio.sleep(_SETTLE_S)
     progress(f"measuring for {seconds:.0f} s")
-    agent.cpu_percent()
+    before, began = agent.cpu_times(), time.monotonic()
     await asyncio.sleep(seconds)
-    report_value(BENCH, MODE, "cpu_percent_of_a_core", agent.cpu_percent(), service="agent")
+    after, elapsed = agent.cpu_times(), time.monotonic() - began
+    own_s, children_s = sum(after[:2]) - sum(before[:2]), sum(after[2:4]) - sum(before[2:4])
+    report_value(BENCH, MODE, "cpu_percent_of_a_core", own_s / elapsed * 100, service="agent")
+    report_value(BENCH, MODE, "cpu_percent_of_a_core", children_s / elapsed * 100, service="its programs")
     report_value(BENCH, MODE, "rss_mb", agent.memory_info().rss / 1e6, service="agent")
 
 

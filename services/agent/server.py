@@ -45,6 +45,8 @@ _BLIND_S: Final = 5.0
 """The same if the process behind a listener was not found: that search reads all of `/proc`."""
 _DRAIN_PAUSES_S: Final = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4)
 _DISKS_S: Final = 2.0
+_NEXT_START_S: Final = 10.0
+"""Interval of the check of the next start while it passes. Each run of `mariadbd` takes 13 ms of processor time."""
 _ANNOUNCE_S: Final = 5.0
 """Interval at which virtual IPs are checked and announced again: a host that was cut off may have claimed them."""
 _CONFIRMED_S: Final = 2.5
@@ -85,6 +87,8 @@ class Server:
         self._option_file_lock = threading.Lock()
         self._option_file_report: OptionFileReport | None = None
         self._writable_start = ""
+        self._passed_check: tuple[Process | None, OptionFileReport | None, float] = None, None, -math.inf
+        """For which process and option file the check of the next start has last passed, and when."""
         self._rescue_source: tuple[str, int] | None = None
         self._rescue_source_changed = threading.Event()
         self._is_primary = False
@@ -251,9 +255,17 @@ class Server:
             if self._settings.allow_option_file:
                 with self._attempt("keep the option file"):
                     report = self._report_option_file(process)
-            with self._attempt("read its option files"), suppress(FileNotFoundError, ProcessLookupError):
-                self._writable_start = self._why_starts_writable(process, report) if process else ""
+            *checked, check_s = self._passed_check
+            if checked != [process, report] or time.monotonic() - check_s >= _NEXT_START_S:
+                self._check_next_start(process, report)
             self._option_file_report = report
+
+    def _check_next_start(self, process: Process | None, report: OptionFileReport | None) -> None:
+        self._passed_check = None, None, -math.inf
+        with self._attempt("read its option files"), suppress(FileNotFoundError, ProcessLookupError):
+            self._writable_start = self._why_starts_writable(process, report) if process else ""
+            if not self._writable_start:
+                self._passed_check = process, report, time.monotonic()
 
     def _report_option_file(self, process: Process | None) -> OptionFileReport:
         """Raise `Refused` if a start of the server has not installed the file."""
