@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import struct
 import uuid
 from collections.abc import Iterator
@@ -96,3 +97,10 @@ async def waiting_commit(primary: LabInstance, number: int, timeout_s: float = 3
 async def waits_for_replica(primary: LabInstance) -> bool:
     side = "master" if primary.flavor is Flavor.MARIADB else "source"
     return await primary.status(f"Rpl_semi_sync_{side}_status") == "ON"
+
+
+def without_proxy(server: LabInstance) -> LabInstance:
+    """Return a server as the clients on its own host reach it. A `Crowd` would block the proxy's event loop."""
+    near = copy.copy(server)
+    near.port = server.listen_port
+    return near

@@ -138,6 +138,7 @@ class ServerSettings:
     gtid_domain_id: int | None = None
     storage_features: tuple[str, ...] = ()
     variables: tuple[str, ...] = ()
+    max_binlog_size: int | None = None
 
 
 class GroupMemberState(enum.Enum):

@@ -20,6 +20,7 @@ from lab.nodes.operator import Operator, suite_of
 from lab.nodes.outcome import is_strict_in_force, is_writable
 from lab.nodes.suite import Suite
 from services.shared.runtime.config.nodes import Service
+from tests.support.lab_servers import without_proxy
 
 pytestmark = pytest.mark.timeout(300)
 FLAVORS = [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)]
@@ -49,6 +50,14 @@ class Shop:
 
         return await self.until(is_said)
 
+    async def refuses_failover(self, reason: str) -> None:
+        async def has_decided():
+            return await is_writable(self.replica) or REFUSAL in str(await self.health())
+
+        await self.until(has_decided, within=40)
+        assert not await is_writable(self.replica), (await self.health()).story
+        await self.says(REFUSAL, reason)
+
     async def is_protected(self):
         health = await self.health()
         assert health.rehearsal.loss.state == pb.Loss.STATE_PROVEN_NONE, health.story
@@ -56,8 +65,11 @@ class Shop:
 
 
 @contextlib.asynccontextmanager
-async def protected_pair(lab: Lab, directory: Path, flavor: Flavor) -> AsyncIterator[Shop]:
-    primary, replica = fleet = await lab.deploy("p -> r", flavor=flavor, options=("--read-only=ON",))
+async def protected_pair(
+    lab: Lab, directory: Path, flavor: Flavor, *options: str, behind_proxies: bool = False
+) -> AsyncIterator[Shop]:
+    options = "--read-only=ON", *options
+    primary, replica = fleet = await lab.deploy("p -> r", flavor=flavor, options=options, behind_proxies=behind_proxies)
     await primary.execute("SET GLOBAL read_only = OFF")
     if flavor is Flavor.MYSQL:
         await primary.execute(*rebuild_grants(fleet.credentials))
@@ -171,6 +183,30 @@ async def test_agent_rescues_what_a_shutdown_has_acknowledged(lab: Lab, tmp_path
                 await primary.shutdown()
                 await shop.until(lambda: is_writable(replica))
         assert not await crowd.lost_ids(replica)
+
+
+@pytest.mark.mariadb
+async def test_ddl_that_has_filled_the_log_without_a_replica_is_not_given_up(lab: Lab, tmp_path: Path) -> None:
+    max_size = 2**20
+    async with protected_pair(
+        lab, tmp_path, Flavor.MARIADB, f"--max-binlog-size={max_size}", behind_proxies=True
+    ) as shop:
+        primary, replica = shop.primary, shop.replica
+        with Crowd([without_proxy(primary)], writers=20) as crowd:
+            await writes_on(shop, crowd)
+        (status,) = await primary.query("SHOW MASTER STATUS")
+        padding = "x" * (max_size - status["Position"] - 10_000)
+        await primary.execute(f"CREATE TABLE app.early (id INT PRIMARY KEY) /* {padding} */")
+        await shop.suite.caught_up()
+
+        # The primary is cut off from all but one client, whose statement returns at once.
+        primary.network.spare(lambda _: False)
+        await primary.network.hang()
+        await primary.execute(f"CREATE TABLE app.late (id INT PRIMARY KEY) /* {'x' * 10_000} */")
+        await shop.refuses_failover("DDL")
+
+        await primary.network.heal()
+        await shop.until(lambda: replica.query("SHOW TABLES FROM app LIKE 'late'"))
 
 
 async def has_failed_to_connect(replica: LabInstance) -> bool:

@@ -126,6 +126,7 @@ def parse_server_settings(variables: Mapping[str, str], events: Rows = ()) -> Se
         binlog_expire=_parse_duration(
             get_first("binlog_expire_logs_seconds"), _parse_duration(get_first("expire_logs_days"), None, _DAY)
         ),
+        max_binlog_size=parse_number(get_first("max_binlog_size")),
         binlog_encryption=parse_switch(get_first("binlog_encryption", "encrypt_binlog")),
         binlog_transaction_compression=parse_switch(get_first("binlog_transaction_compression", "log_bin_compress")),
         report_host=variables.get("report_host", ""),

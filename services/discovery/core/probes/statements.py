@@ -56,6 +56,7 @@ _SETTINGS: Final = (
     "innodb_flush_log_at_trx_commit",
     "binlog_expire_logs_seconds",
     "expire_logs_days",
+    "max_binlog_size",
     "binlog_encryption",
     "encrypt_binlog",
     *FEATURE_VARIABLES,

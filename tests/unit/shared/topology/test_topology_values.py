@@ -372,6 +372,7 @@ FULL = Instance(
         gtid_domain_id=7,
         storage_features=("encryption",),
         variables=("sync_binlog=1",),
+        max_binlog_size=2**30,
     ),
     upstreams=(ReplicationChannel(InstanceKey("legacy", 3306), name="import"),),
     connection_count=0,

@@ -30,6 +30,7 @@ from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.rescue import RescueResult
 from services.recovery.core.procedures.safety.degradation import why_not_in_sync
 from services.recovery.core.procedures.safety.durability import has_replicated_commits
+from services.recovery.core.procedures.safety.filled_log import why_filled_log_may_lose
 from services.recovery.core.procedures.safety.no_avoidable_loss import shows_waiting_commits
 from services.recovery.core.procedures.safety.shutdown import why_shutdown_may_lose
 from services.shared.registry.durability import may_acknowledge, never_falls_back, outside_acknowledger_count
@@ -184,7 +185,7 @@ def bound_by_fence_or_semi_sync(
         be, have = ("is", "has") if unread_count == 1 else ("are", "have")
         state = f"{be} unreachable, {have} just restarted, or {be} not monitored"
         return no_bound, f"the last commits may be only on {replicas} that {state}"
-    if doubt := why_shutdown_may_lose(situation, read_replicas):
+    if doubt := why_shutdown_may_lose(situation, read_replicas) or why_filled_log_may_lose(primary, read_replicas):
         return no_bound, doubt
     received_gtids = NO_GTIDS.including(*(holdings[replica.key].replicated for replica in read_replicas))
     timeout_time, has_ended = wait_start + min(timeout, _MAX_TIMEOUT), situation.primary_has_ended

@@ -10,7 +10,7 @@ Example:
 3. No replica has their commits, although semi-sync was active.
 
 MySQL reports its shutdown to primacy's session. MariaDB only closes it, as in a crash. So every end of a MariaDB
-primary counts as a shutdown, unless a semi-sync replica was receiving until then.
+primary counts as a shutdown, unless a semi-sync replica was receiving until then, and had kept up.
 """
 
 from collections.abc import Iterable
@@ -18,13 +18,16 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.cluster.situation import Situation
+from services.recovery.core.model.servers.positions import get_received, get_received_position, has_applied_relay_log
 from services.recovery.core.model.step import StepKind
-from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 
 _TIME_TO_NOTICE: Final = timedelta(milliseconds=500)
 """A connected replica reports the end of its source within 10 ms."""
 _MAX_HEARTBEAT_DELAY: Final = timedelta(seconds=1)
+_MAX_UNSENT_BYTES: Final = 256 * 1024
+"""The crash of any busy source leaves a little unsent, and must not prevent its failover."""
 
 
 def why_shutdown_may_lose(situation: Situation, replicas: Iterable[Instance]) -> str:
@@ -36,12 +39,14 @@ def why_shutdown_may_lose(situation: Situation, replicas: Iterable[Instance]) ->
         return "a normal shutdown acknowledges waiting commits, and no replica is known to have received them"
     if not _has_ended_before_failover(situation):
         return ""
-    if any(_has_received_until_end(replica, situation) for replica in replicas):
+    receivers = [replica for replica in replicas if _has_received_until_end(replica, situation)]
+    if not receivers:
+        gap = "no semi-sync replica was receiving when the primary ended"
+    elif all(_was_left_behind(replica, primary) for replica in receivers):
+        gap = "the primary ended before it had sent its last commits to a semi-sync replica"
+    else:
         return ""
-    return (
-        "no semi-sync replica was receiving when the primary ended, and a normal shutdown,"
-        " which on MariaDB looks like a crash, acknowledges waiting commits"
-    )
+    return f"{gap}, and a normal shutdown, which on MariaDB looks like a crash, acknowledges waiting commits"
 
 
 def _has_later_heartbeat(replica: Instance, primary: Instance) -> bool:
@@ -70,6 +75,28 @@ def _has_received_until_end(replica: Instance, situation: Situation) -> bool:
     channel = replica.channel_from(primary.key)
     has_missed = situation.cluster.missed_ends.get(replica.key) == primary.reading.last_seen_time
     return channel is not None and _has_lost_source(channel) and not has_missed
+
+
+def _was_left_behind(replica: Instance, primary: Instance) -> bool:
+    """Return whether a MariaDB primary had more to send to a replica that has noticed its end.
+
+    A shutdown waits neither for a large transaction in transit, nor for a replica whose connection was just reset.
+    """
+    channel, received = replica.channel_from(primary.key), get_received_position(replica, primary.key)
+    lacks_probed_commits = bool(primary.executed_gtids - get_received(replica, primary.key))
+    if lacks_probed_commits and (primary.semi_sync.clients == 0 or _is_far_behind(received, primary.binlog_position)):
+        return True
+    # An applier without a backlog stands at the beginning of a transaction that has arrived in part.
+    if channel is None or not has_applied_relay_log(replica, primary.key):
+        return False
+    return _is_far_behind(channel.executed_position, received)
+
+
+def _is_far_behind(position: BinlogPosition | None, end: BinlogPosition | None) -> bool:
+    if position is None or end is None or not end.follows(position):
+        return False
+    start = position.position if position.file == end.file else 0
+    return end.position - start > _MAX_UNSENT_BYTES
 
 
 def _has_lost_source(channel: ReplicationChannel) -> bool:

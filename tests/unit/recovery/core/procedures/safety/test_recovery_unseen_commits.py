@@ -10,6 +10,7 @@ from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.procedures.failover import plan_failover
 from services.shared.topology.channel import BinlogPosition, ThreadState
+from services.shared.topology.server import ServerSettings
 from tests.support.recovery.topologies import (
     ACKER,
     NOW,
@@ -22,19 +23,20 @@ from tests.support.recovery.topologies import (
     snapshot,
 )
 
+MB = 1_000_000
 END = SEEN + timedelta(seconds=0.1)
 LOST = {"io_state": ThreadState.CONNECTING, "io_errno": 2003}
 CONNECTED = {"io_state": ThreadState.ON, "io_errno": 0}
 STOPPED = {"io_state": ThreadState.OFF, "io_errno": 0}
 
 
-def ended(**changes):
-    server = mariadb_primary(semi_sync=replace(SEMI_SYNC, clients=1), **changes)
+def ended(clients=1, **changes):
+    server = mariadb_primary(semi_sync=replace(SEMI_SYNC, clients=clients), **changes)
     return replace(server, reading=replace(server.reading, first_missed_time=END, first_refused_time=END))
 
 
-def probed(after_s, name="a", **channel):
-    server = mariadb_replica(name, semi_sync=ACKER)
+def probed(after_s, name="a", received=100, executed=None, **channel):
+    server = mariadb_replica(name, received, executed=executed, semi_sync=ACKER)
     reading = replace(server.reading, last_seen_time=END + timedelta(seconds=after_s))
     return replace(server, reading=reading, channels=(replace(server.channels[0], **channel),))
 
@@ -73,6 +75,37 @@ def test_end_of_mariadb_needs_a_replica_that_was_receiving(probes, is_proven):
     assert is_proven or "looks like a crash" in loss.proof
 
 
+@pytest.mark.parametrize(("received", "is_proven"), [(99, False), (100, True)], ids=["reset", "connected again"])
+def test_replica_that_the_last_probe_has_missed_needs_the_commits_that_waited_then(received, is_proven):
+    loss = loss_after(ended(clients=0), probed(0.01, received=received, **LOST))
+    assert loss.state is (LossState.PROVEN_NONE if is_proven else LossState.UNKNOWN)
+
+
+def at(read, executed=None, file="binlog.000003"):
+    return {"read_position": BinlogPosition(file, read), "executed_position": BinlogPosition(file, executed or read)}
+
+
+@pytest.mark.parametrize(
+    ("probes", "is_behind"),
+    [
+        pytest.param([probed(0.01, **LOST, **at(MB))], False, id="it has everything"),
+        pytest.param([probed(0.01, received=99, **LOST, **at(500))], True, id="the probe has seen much more"),
+        pytest.param([probed(0.01, received=99, **LOST, **at(9 * MB, file="binlog.000002"))], True, id="a file before"),
+        pytest.param([probed(0.01, received=99, **LOST, **at(MB - 900))], False, id="a small commit was under way"),
+        pytest.param([probed(0.01, **LOST, **at(500))], False, id="it has skipped what it had"),
+        pytest.param([probed(0.01, **LOST, **at(5 * MB, MB))], True, id="within a large transaction"),
+        pytest.param([probed(0.01, **LOST, **at(MB + 17_000, MB))], False, id="within a small one"),
+        pytest.param([probed(0.01, executed=90, **LOST, **at(5 * MB, MB))], False, id="with a backlog"),
+        pytest.param(
+            [probed(0.01, "b", received=99, **LOST, **at(500)), probed(0.01, **LOST, **at(MB))], False, id="one of two"
+        ),
+    ],
+)
+def test_end_of_mariadb_needs_a_replica_that_had_kept_up(probes, is_behind):
+    loss = loss_after(ended(binlog_position=BinlogPosition("binlog.000003", MB)), *probes)
+    assert (loss.state is LossState.UNKNOWN and "before it had sent" in loss.proof) is is_behind
+
+
 @pytest.mark.parametrize(
     ("log", "cause"),
     [
@@ -104,3 +137,22 @@ def test_rotation_that_never_ended_counts_as_a_closed_log(positions, is_proven):
     ]
     loss = loss_after(ended(binlog_position=BinlogPosition("binlog.000003", 500)), *probes)
     assert loss.state is (LossState.PROVEN_NONE if is_proven else LossState.UNKNOWN)
+
+
+@pytest.mark.parametrize(
+    ("file_bytes", "positions", "is_proven"),
+    [
+        pytest.param(2**20, [at(2**20 - 100)], False, id="just before the end"),
+        pytest.param(None, [at(2**30 - 100)], False, id="of a file of the default size"),
+        pytest.param(2**20, [at(2**19), at(2**20 - 100)], False, id="the furthest replica counts"),
+        pytest.param(4096, [at(5000)], False, id="any statement may fill the next file"),
+        pytest.param(2**20, [at(2**19)], True, id="in the middle"),
+        pytest.param(2**20, [at(2**20 + 100)], True, id="it has what has filled the file"),
+        pytest.param(2**20, [at(2**20 - 100), at(339, file="binlog.000004")], True, id="one is in the next file"),
+    ],
+)
+def test_statement_that_fills_the_log_may_be_missing(file_bytes, positions, is_proven):
+    probes = [probed(0.01, name, **LOST, **position) for name, position in zip("ab", positions, strict=False)]
+    loss = loss_after(ended(settings=ServerSettings(max_binlog_size=file_bytes)), *probes)
+    assert loss.state is (LossState.PROVEN_NONE if is_proven else LossState.UNKNOWN)
+    assert is_proven or "DDL" in loss.proof
