@@ -18,6 +18,7 @@ from primacy.recovery.v1.node_report_pb2_grpc import ExportCopyServiceServicer
 
 from services.recovery.clients.export_copies import ExportCopies
 from services.recovery.controller.state import NodeState
+from services.recovery.core.model.cluster.drift import drift_of
 from services.recovery.core.model.servers.agents import SAVED_TAIL, AgentFailed, format_tail_export_command
 from services.recovery.export.errors import ExportFailed, as_export_failure
 from services.recovery.export.files import export_to_directory, saved_export
@@ -25,6 +26,7 @@ from services.recovery.ports import Agents
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.errors import InstanceUnknown
 from services.shared.runtime.rpc.requests import key_from_request
+from services.shared.topology.drift import handling_of
 from services.shared.topology.key import InstanceKey
 
 EXPORT_SERVICE_NAME: Final = "primacy.recovery.v1.ExportService"
@@ -61,6 +63,7 @@ class ExportServicer(pb_grpc.ExportServiceServicer, ExportCopyServiceServicer):
             )
         if rewind_id := "" if request.saved else self._rewind_id(server):
             yield pb.ExportErrantResponse(rewound=f"{SAVED_TAIL}{rewind_id}")
+        is_comparable = self._are_comparable(server, primary or server)
         progress, ended, files = "waiting for the servers, or for another export", threading.Event(), ExitStack()
 
         def report(sentence: str) -> None:
@@ -73,7 +76,9 @@ class ExportServicer(pb_grpc.ExportServiceServicer, ExportCopyServiceServicer):
             with as_export_failure(server):
                 if primary is None:
                     return _opened(saved_export(server, self._directory, request.saved), files)
-                path = export_to_directory(server, primary, self._connection, self._directory, report, tail).path
+                path = export_to_directory(
+                    server, primary, self._connection, self._directory, report, tail, is_comparable=is_comparable
+                ).path
                 if path is None:
                     return {}
                 try:
@@ -115,6 +120,16 @@ class ExportServicer(pb_grpc.ExportServiceServicer, ExportCopyServiceServicer):
             return await self._agents.read_tail(server, name.removeprefix(SAVED_TAIL))
         except AgentFailed as failure:
             raise ExportFailed(str(server), f"its agent: {failure}") from None
+
+    def _are_comparable(self, *servers: InstanceKey) -> bool:
+        """Return whether none of the servers may have reused GTIDs."""
+        snapshot = self._node_state.snapshot
+        for instance in filter(None, map(snapshot.at, servers)):
+            record = self._node_state.primaries.get(instance.cluster_id)
+            member = None if record is None else record.member_at(snapshot, instance.key)
+            if not handling_of(drift_of(member, instance)).is_comparable:
+                return False
+        return True
 
     def _rewind_id(self, server: InstanceKey) -> str:
         """Return the recovery that has cut transactions from the log of a server; empty = none."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import re
 import shutil
@@ -14,6 +15,7 @@ from typing import Final
 
 from services.recovery.export.errors import ExportUnknown, Incomplete, as_export_failure
 from services.recovery.export.events import saved_events
+from services.recovery.export.reused_gtids import find_reused_gtids
 from services.recovery.export.transactions import Errant, MysqlErrant, connected, only_on, read_log
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.runtime.clock import wall_now
@@ -63,6 +65,8 @@ def export_to_directory(
     progress: Callable[[str], None] = lambda _: None,
     tail: bytes | None = None,
     rewound: str = "",
+    *,
+    is_comparable: bool = True,
 ) -> Export:
     """Write the transactions that a server has and the primary lacks into a new subdirectory, and sync it. Blocks.
 
@@ -70,12 +74,19 @@ def export_to_directory(
         progress: Gets a sentence up to ten times a second; it may raise an exception to cancel the export.
         tail: A file that a rewind has saved, whose transactions are exported instead.
         rewound: The GTID set of that rewind. What the log lacks of it is left out.
+        is_comparable: False if one of the two may have reused GTIDs. The search for those reads both logs.
 
     Raises:
         ExportFailed: The export would not be complete.
     """
     with as_export_failure(server), connected(server, connection) as source, connected(primary, connection) as target:
         errant = _logged_only_on(source, target, rewound) if tail is None else None
+        reused = set[str]()
+        if errant is not None and not is_comparable:
+            searching = functools.partial(_supervised(progress, None), "looking for reused GTIDs")
+            reused = find_reused_gtids(target, source, connection, searching)
+            reused |= find_reused_gtids(source, target, connection, searching)
+            errant = errant.with_gtids(reused)
         if errant is not None and not errant.required():
             return Export(server, primary)
         from services.recovery.export import writer  # Most processes never need the decoder.
@@ -87,10 +98,12 @@ def export_to_directory(
                 log = saved_events(tail or b"") if errant is None else read_log(dump, errant)
                 index = writer.copy_events(log, partial, report)
             try:
-                counts = writer.write_changes(source, target, index, partial, report, rewound=errant is None)
+                counts = writer.write_changes(
+                    source, target, index, partial, report, hides_divergence=errant is None or bool(reused)
+                )
             except sqlite3.Error as error:
                 raise Incomplete(f"{directory}: {error}") from error
-            if errant is not None and _logged_only_on(source, target, rewound) != errant:
+            if errant is not None and _logged_only_on(source, target, rewound).with_gtids(reused) != errant:
                 raise Incomplete("they changed during the export; stop its writes by making it read-only")
             gtid_set = _gtids_in(tail or b"") if errant is None else str(errant)
             export = Export(server, primary, path, gtid_set, **counts)
@@ -141,7 +154,7 @@ def _prefix(server: InstanceKey) -> str:
     return f"errant-{re.sub(r'[^A-Za-z0-9.-]', '_', server.host)[:150]}-{server.port}-"
 
 
-def _supervised(progress: Callable[[str], None], directory: Path) -> Callable[[str], None]:
+def _supervised(progress: Callable[[str], None], directory: Path | None) -> Callable[[str], None]:
     """Return a function to call for every event, which reports progress and checks the free space now and then."""
     next_s = 0.0
 
@@ -149,7 +162,8 @@ def _supervised(progress: Callable[[str], None], directory: Path) -> Callable[[s
         nonlocal next_s
         if time.monotonic() >= next_s:
             next_s = time.monotonic() + _PROGRESS_S
-            require_free_space(directory)
+            if directory is not None:
+                require_free_space(directory)
             progress(sentence)
 
     return report

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from services.recovery.export.errors import ExportFailed, Incomplete, as_export_failure
-from services.recovery.export.events import parse
+from services.recovery.export.events import Event, parse
 from services.recovery.export.transactions import connected
 from services.shared.mysql.binlog import Kind
 from services.shared.mysql.connect import ConnectionSettings
@@ -31,6 +31,11 @@ class LogHead(NamedTuple):
     has_transactions: bool
 
 
+def begins_process(description: Event) -> bool:
+    """Return whether the format description of a file shows that a start of the server has begun it."""
+    return any(description.body[_CREATED])
+
+
 def read_log_head(server: InstanceKey, file: str, connection: ConnectionSettings) -> LogHead:
     """Return the beginning of a file, or raise `ExportFailed`."""
     with as_export_failure(server), connected(server, connection) as session:
@@ -39,7 +44,7 @@ def read_log_head(server: InstanceKey, file: str, connection: ConnectionSettings
         if description is None or description.kind != Kind.FORMAT_DESCRIPTION:
             raise Incomplete(f"{file} has no format description")
         following = next(events, description)  # The next file begins with another description.
-        return LogHead(any(description.body[_CREATED]), following.kind != Kind.FORMAT_DESCRIPTION)
+        return LogHead(begins_process(description), following.kind != Kind.FORMAT_DESCRIPTION)
 
 
 def has_written_between(

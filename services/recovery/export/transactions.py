@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -72,6 +72,10 @@ class MysqlErrant:
         """Return whether one of these transactions is known to exist."""
         return True
 
+    def with_gtids(self, gtids: Iterable[str]) -> MysqlErrant:
+        """Return these transactions and further ones."""
+        return MysqlErrant(self.gtids | MysqlGtidSet.parse(",".join(gtids)))
+
 
 @dataclass(frozen=True, slots=True)
 class MariadbErrant:
@@ -99,6 +103,14 @@ class MariadbErrant:
     def is_required(self, gtid: str) -> bool:
         domain, writer, number = map(int, gtid.split("-"))
         return number == self.ranges[domain, writer][-1]
+
+    def with_gtids(self, gtids: Iterable[str]) -> MariadbErrant:
+        ranges = dict(self.ranges)
+        for gtid in gtids:
+            domain, writer, number = map(int, gtid.split("-"))
+            span = ranges.get((domain, writer), range(number, number + 1))
+            ranges[domain, writer] = range(min(span.start, number), max(span.stop, number + 1))
+        return MariadbErrant(ranges)
 
 
 Errant = MysqlErrant | MariadbErrant
@@ -145,7 +157,7 @@ def read_log(server: MysqlConnection, errant: Errant) -> Iterator[tuple[str, Eve
     grant = grant_statement(required_privileges([Task.EXPORT], Dialect.of_session(server.server_version)), account)
     gtid, missing = "", errant.required()
     try:
-        for event in parse(server.binary_log(_first_file(server, errant))):
+        for event in parse(server.binary_log(find_first_file(server, errant))):
             if event.kind == Kind.FORMAT_DESCRIPTION:
                 gtid = ""
             elif event.kind in GTIDS:
@@ -158,7 +170,8 @@ def read_log(server: MysqlConnection, errant: Errant) -> Iterator[tuple[str, Eve
         raise _not_logged(errant)
 
 
-def _first_file(server: MysqlConnection, errant: Errant) -> str:
+def find_first_file(server: MysqlConnection, errant: Errant) -> str:
+    """Return the newest binary log file that no transaction of `errant` precedes, or raise `Incomplete`."""
     for file in reversed(server.query("SHOW BINARY LOGS")):
         earlier = listed_earlier_gtids(server.query(f"SHOW BINLOG EVENTS IN {literal(file['Log_name'])} LIMIT 3"))
         if earlier is not None and errant.begins_after(earlier):

@@ -204,12 +204,12 @@ def write_changes(
     directory: Path,
     progress: Callable[[str], None],
     *,
-    rewound: bool,
+    hides_divergence: bool,
 ) -> Counter[str]:
     """Write SQL and JSON for the events of `copy_events`; return the counts of `Export`.
 
     Args:
-        rewound: The server no longer has them, so its GTIDs do not show what the primary has written since.
+        hides_divergence: The GTIDs do not show what the primary has written since: they were rewound, or reused.
     """
     counts = Counter(transactions=index.transactions)
     with (
@@ -222,7 +222,7 @@ def write_changes(
     ):
         for file, header in ((replay, _REPLAY), (review, _REVIEW)):
             file.write((header.format(server=server.key, primary=primary.key) + _SESSION).encode())
-        conflicts = Conflicts(primary, scratch, diverged=rewound or bool(only_on(primary, server).required()))
+        conflicts = Conflicts(primary, scratch, diverged=hides_divergence or bool(only_on(primary, server).required()))
         decoder = _Decoder((server, primary), index, conflicts)
         for transaction, log in _transactions(copy):
             # The last change may still decide to which file the transaction belongs.

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shutil
 import subprocess
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from lab import Fleet, Lab
+from lab import Fleet, Lab, LabInstance
 from lab.distribution import find_distribution
 from lab.eventually import eventually
 from lab.nodes.suite import Suite
@@ -291,3 +293,43 @@ async def test_command_downloads_exports(lab: Lab, tmp_path: Path, capsys: pytes
             return len(calls) == 6 and all(record.caller for record in calls)
 
         await eventually(audited, within=20)
+
+
+@FLAVORS
+async def test_transactions_whose_gtids_were_reused_are_exported(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    pair = Pair(await lab.deploy("p -> r", flavor=flavor), tmp_path)
+    primary, snapshot = pair.primary, tmp_path / "snapshot"
+
+    async def insert(*numbers: int) -> None:
+        await primary.execute("SET GLOBAL read_only = OFF", *(f"INSERT INTO x.t VALUES ({n})" for n in numbers))
+
+    def list_exported(server: LabInstance, other: LabInstance, *, is_comparable: bool = False) -> list[int]:
+        keys = InstanceKey.parse(server.endpoint), InstanceKey.parse(other.endpoint)
+        export = export_to_directory(*keys, pair.connection, tmp_path, is_comparable=is_comparable)
+        return [] if export.path is None else [record["after"]["id"] for record in records(export)]
+
+    await primary.execute("CREATE DATABASE x", "CREATE TABLE x.t (id INT PRIMARY KEY)")
+    await insert(1)
+    await primary.restart()  # This start loses nothing.
+    await pair.server.execute("STOP REPLICA", "START REPLICA")
+    await insert(2)
+    primary.stop()
+    shutil.copytree(primary.data, snapshot, ignore=shutil.ignore_patterns("*.sock*"))
+    primary.resume()
+    await insert(3, 4)
+    written_s = int(time.time())
+    await pair.fleet.caught_up(within=30)
+    await pair.server.execute("STOP REPLICA")
+    assert list_exported(pair.server, primary) == []
+
+    primary.kill()
+    await primary.shutdown()
+    shutil.copytree(snapshot, primary.data, dirs_exist_ok=True)
+    await eventually(lambda: int(time.time()) > written_s, within=10)
+    await primary.start()
+    await insert(13)
+    assert list_exported(pair.server, primary, is_comparable=True) == [4]
+    assert list_exported(pair.server, primary) == [3, 4]
+    await insert(14, 15)
+    assert list_exported(pair.server, primary) == [3, 4]
+    assert list_exported(primary, pair.server) == [13, 14, 15], "if the replica is promoted instead"
