@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.model.operations import dialect_of
+from services.recovery.core.rules.advice.password import advise_new_password
 from services.recovery.health.group import report_not_ready
 from services.shared.advice.advice import by_hand
 from services.shared.advice.login import ENCRYPT_PASSWORD, UNLOGGED_IF_WAITING
@@ -97,11 +98,12 @@ def build_replication_users_query(dialect: Dialect) -> str:
 
 
 def find_account_problems(
-    servers: Sequence[Instance], users: Mapping[InstanceKey, Sequence[ReplicationUser]]
+    servers: Sequence[Instance], users: Mapping[InstanceKey, Sequence[ReplicationUser]], *, has_account: bool = True
 ) -> Iterator[Condition]:
     """Yield why a replica could not log in to its source again, or to a sibling that may replace that source.
 
-    `users` has the replication accounts of each server. A server that is missing from it is not checked.
+    `users` has the replication accounts of each server. A server that is missing from it is not checked. `has_account`
+    is whether the node is configured with one of them.
     """
     for source in servers:
         channels = [
@@ -121,7 +123,9 @@ def find_account_problems(
             elif all(map(_has_changed_since_login, at_source)):  # With several hosts, the one in use is not known.
                 is_salted = any(user.digest is None for user in at_source)  # As with `caching_sha2_password`.
                 lacks_key = any(_cannot_encrypt(replica, source.key) for replica, user in channels if user == name)
-                yield _report_changed_password(name, source.key, needs_key=is_salted and lacks_key)
+                yield _report_changed_password(
+                    name, source.key, has_account=has_account, needs_key=is_salted and lacks_key
+                )
             sources = [source.key, *(replica.key for replica, _ in channels if may_become_source(replica))]
             for replica in (replica for replica, user in channels if user == name):
                 yield from _find_tls_problems(replica, name, sources, users)
@@ -243,13 +247,14 @@ def _report_unusable_account(user_name: str, server: InstanceKey, advice: str) -
     return report_not_ready("replication-account-unusable", evidence, advice, server)
 
 
-def _report_changed_password(user: str, source: InstanceKey, *, needs_key: bool) -> Condition:
+def _report_changed_password(user: str, source: InstanceKey, *, has_account: bool, needs_key: bool) -> Condition:
     change = "store the current password" + (f", {ENCRYPT_PASSWORD}" if needs_key else " in the channel")
     return report_not_ready(
         "replication-password-changed",
         f"the password of {user} was set after a replica connected to {source}; "
         "that replica may still have the old one",
-        f"on one replica at a time: stop replication, {change}, start it again, and check that it connects",
+        advise_new_password(source, has_account=has_account)
+        | by_hand(f"on one replica at a time: stop replication, {change}, start it again, and check that it connects"),
         source,
     )
 

@@ -272,7 +272,10 @@ class LoginChecks:
         expiry = next(find_expiring_passwords(logins.servers, logins.users, user), None)
         return (
             (expiry if expiry and expiry.reason == PASSWORD_EXPIRED else None)
-            or next(find_account_problems(logins.servers, logins.users), None)
+            or next(
+                find_account_problems(logins.servers, logins.users, has_account=self._node.has_replication_account),
+                None,
+            )
             or self._events_problem(cluster_id, logins)
             or next(find_rejoin_problems(logins.servers, logins.users, user), None)
             or expiry  # A warning for two weeks must hide no fault.

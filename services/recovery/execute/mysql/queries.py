@@ -79,7 +79,7 @@ from services.shared.mysql.replication_status import (
 from services.shared.mysql.results import Row
 from services.shared.mysql.shared_secret import GIVE_TLS
 from services.shared.runtime.clock import utc_now
-from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.channel import AFTER_OTHER_WORKER, BinlogPosition, ReplicationChannel
 from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
@@ -714,9 +714,11 @@ _SESSION: Final = (
     " FROM information_schema.processlist WHERE ID = "
 )
 _FAILED: Final = (
-    "SELECT {column} AS gtid FROM performance_schema.replication_applier_status_by_worker"
-    " WHERE LAST_ERROR_NUMBER <> 0 AND CHANNEL_NAME = {channel}"
+    "SELECT {column} AS gtid FROM performance_schema.replication_applier_status_by_worker"  # noqa: S608
+    f" WHERE LAST_ERROR_NUMBER NOT IN {(0, *sorted(AFTER_OTHER_WORKER))} AND CHANNEL_NAME = {{channel}}"
+    " ORDER BY WORKER_ID"
 )
+"""The transactions that have stopped an applier, without those that only waited for their turn to commit."""
 _GTIDS: Final = (
     "SELECT @@GLOBAL.gtid_mode AS mode, @@server_uuid AS uuid, @@GLOBAL.gtid_owned AS owned,"
     " @@GLOBAL.gtid_executed AS executed"
@@ -1022,7 +1024,8 @@ def _current_user(session: SqlSession) -> str:
 def _lacks(session: SqlSession, names: str, table: str = "") -> str:
     grantee = quoted_account(_current_user(session))
     missing = f"{names} on {table}" if table else names
-    return f"recovery's account lacks {missing} on {session.key}: run `GRANT {names} ON {table or '*.*'} TO {grantee}`"
+    grant = f"GRANT {names} ON {table or '*.*'} TO {grantee}"
+    return f"recovery's account lacks {missing} on {session.key}: run `{grant}` on the primary"
 
 
 def auth_plugins(session: SqlSession) -> tuple[AuthPlugin, ...]:
