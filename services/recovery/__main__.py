@@ -164,7 +164,7 @@ class Inputs:
 
 async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event) -> None:
     telemetry = Telemetry(settings, "recovery")
-    reserves = ReserveSessions()
+    reserves: ReserveSessions = {}
 
     def reach(node_state: NodeState, keys: KeyPins) -> ExecutorSettings:
         connection = replace(inputs.reach.connection, pins=keys)

@@ -41,10 +41,10 @@ class Shop:
         errors = pymysql.MySQLError, grpc.aio.AioRpcError
         return await eventually(condition, within=40, retry_on=errors, message=logs)
 
-    def workers(self, *servers, privileged=False, rate=40):
-        """Return more clients than the server has connections, which write `rate` times a second together."""
+    def workers(self, *servers, privileged=False):
+        """Return more clients than the server has connections, which write 40 times a second together."""
         account = self.fleet.credentials.root if privileged else None
-        return Crowd(servers, writers=60, tick_s=60 / rate, per_request=True, account=account)
+        return Crowd(servers, writers=60, tick_s=1.5, per_request=True, account=account)
 
     async def commits(self, crowd):
         count = crowd.count
@@ -117,22 +117,6 @@ async def test_only_node_restarts_while_the_server_is_full(lab, tmp_path, reques
             node.start()
             reason = "privileged clients have also taken the administrator's connection, so no login succeeds"
             request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
-            await shop.commits(crowd)
-
-
-@pytest.mark.mysql
-async def test_wait_ends_on_a_new_primary_that_clients_fill_before_a_replica_connects(lab, tmp_path):
-    async with protected(lab, tmp_path, Flavor.MYSQL, "p -> r1 r2") as shop:
-        primary, successor, _ = shop.fleet
-        await Operator(shop.suite, shop.fleet).run("server rule set {r1} prefer")
-        await shop.suite.caught_up()
-        # The lock keeps the other replica from connecting in time.
-        lock = f"ALTER USER '{shop.fleet.credentials.replication.user}'@'%' ACCOUNT LOCK"
-        unlogged = "SET sql_log_bin = 0", "SET GLOBAL super_read_only = OFF", lock
-        await successor.execute(*unlogged, "SET GLOBAL super_read_only = ON")
-        with shop.workers(successor, privileged=True, rate=200) as crowd:
-            primary.kill()
-            await shop.until(lambda: is_full(successor))
             await shop.commits(crowd)
 
 

@@ -93,15 +93,12 @@ class CommitWatch:
         self._reserves = reserves
         self._on_stall = on_stall
         self._watches: dict[str, tuple[_Watch, asyncio.Task[NoReturn]]] = {}
-        self._early: dict[str, tuple[InstanceKey, ReserveSession]] = {}
-        """By cluster ID, the session on a server that is being promoted."""
         self._close: set[InstanceKey] = set()
         self._logins = asyncio.Semaphore(_LOGINS_AT_ONCE)
         self._threads = TaskThreads(_MAX_THREADS, thread_name_prefix="reserves")
 
     async def run(self) -> NoReturn:
         self._state.on_trouble = self._note_trouble
-        self._reserves.on_promotion = self._log_in_early
         try:
             async with asyncio.TaskGroup() as tasks:
                 has_led = False
@@ -117,8 +114,6 @@ class CommitWatch:
         finally:
             for cluster_id in list(self._watches):
                 self._end_watch(cluster_id)
-            for cluster_id in list(self._early):
-                self._close_early(cluster_id)
             self._threads.shutdown(wait=False, cancel_futures=True)
         raise AssertionError("the loop ends only by cancellation")
 
@@ -140,28 +135,9 @@ class CommitWatch:
                 self._end_watch(cluster_id)
         for cluster_id in wanted.keys() - self._watches.keys():
             key = wanted[cluster_id]
-            is_early = cluster_id in self._early and self._early[cluster_id][0] == key
-            session = self._early.pop(cluster_id)[1] if is_early else ReserveSession(key, self._settings)
-            self._reserves.by_primary[key] = session
-            watch = _Watch(cluster_id, key, session)
+            self._reserves[key] = ReserveSession(key, self._settings)
+            watch = _Watch(cluster_id, key, self._reserves[key])
             self._watches[cluster_id] = watch, tasks.create_task(self._watch(watch))
-        for cluster_id in list(self._early):
-            if state.open_record(cluster_id) is None:
-                self._close_early(cluster_id)
-
-    def _log_in_early(self, cluster_id: str, successor: InstanceKey) -> None:
-        """Open the session beside the promotion. Clients that try each server can fill it before it is published."""
-        if successor in self._reserves.by_primary or not self._node.policies.policy(cluster_id).may_degrade:
-            return
-        self._close_early(cluster_id)
-        session = ReserveSession(successor, self._settings)
-        self._early[cluster_id] = successor, session
-        self._threads.submit(session.open, leads=True)  # After an error, the watch logs in.
-
-    def _close_early(self, cluster_id: str) -> None:
-        if cluster_id in self._early:
-            _, session = self._early.pop(cluster_id)
-            session.close()
 
     def _assume_stutters(self) -> None:
         """Prepare a follower to lead: it must see the replicas of a degraded cluster keep up, before it ends that."""
@@ -176,7 +152,7 @@ class CommitWatch:
             watch.refreshing.cancel()
         watch.session.close()
         self._close.discard(watch.key)
-        self._reserves.by_primary.pop(watch.key, None)
+        self._reserves.pop(watch.key, None)
         self._state.commit_stalls.pop(watch.key, None)
 
     def _note_trouble(self, cluster_id: str) -> None:

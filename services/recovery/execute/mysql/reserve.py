@@ -13,9 +13,9 @@ nodes stay at the usual one.
 """
 
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
@@ -224,17 +224,7 @@ def _closed_on_error(session: MysqlSession) -> Iterator[None]:
         raise
 
 
-@dataclass(slots=True)
-class ReserveSessions:
-    """What the executor and `CommitWatch` share.
-
-    Attributes:
-        by_primary: The session on each strict primary.
-        on_promotion: Called with a cluster's ID and its successor, when the step that makes it writable begins.
-    """
-
-    by_primary: dict[InstanceKey, ReserveSession] = field(default_factory=dict)
-    on_promotion: Callable[[str, InstanceKey], None] = lambda _cluster_id, _successor: None
+type ReserveSessions = dict[InstanceKey, ReserveSession]
 
 
 class ReserveExecutor(MysqlExecutor):
@@ -244,15 +234,10 @@ class ReserveExecutor(MysqlExecutor):
         super().__init__(settings)
         self._reserves = reserves
 
-    async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
-        if command.promotes and command.instance is not None:
-            self._reserves.on_promotion(command.recovery.cluster_id, command.instance.key)
-        return await super().execute(command, guard)
-
     def _execute(self, command: Command, guard: LeaseGuard, limit: TimeLimit) -> StepResult:
         assert command.instance is not None
         key = command.instance.key
-        reserve = self._reserves.by_primary.get(key) if command.recovery.kind is RecoveryKind.DEGRADE else None
+        reserve = self._reserves.get(key) if command.recovery.kind is RecoveryKind.DEGRADE else None
         if reserve is None:
             return super()._execute(command, guard, limit)
         slot = self._slot(key)
@@ -265,5 +250,5 @@ class ReserveExecutor(MysqlExecutor):
 
     def _close(self, key: InstanceKey, slot: SessionSlot) -> None:
         super()._close(key, slot)
-        if (reserve := self._reserves.by_primary.get(key)) is not None:
+        if (reserve := self._reserves.get(key)) is not None:
             reserve.revoke()
