@@ -17,13 +17,14 @@ from typing import Final
 from lab import Flavor
 from lab.errors import LabError
 from lab.sites.network import address
-from services.shared.mysql.durable_settings import safe_values_of
 from services.shared.runtime.security.enrollment import Invitation
 from tests.install.installation import PAGE, Installation, Layout, print_figures, stock_cluster
 from tests.install.machine import Machine, until_success
 
 LAYOUT: Final = Layout("pair", Flavor.MARIADB, ("db1", "db2", "node3"), {"db4": address("dc1", 14)})
 _OPTION_FILE: Final = "etc/mysql/mariadb.conf.d/90-own.cnf"
+_SAFE_VALUES: Final = {"sync_binlog": "1", "innodb_flush_log_at_trx_commit": "1", "gtid_strict_mode": "ON"}
+"""Debian's options have only the second. They use no thread pool, so its stall limit stays."""
 _RAFT_PORT: Final = 14055
 _FILES: Final = "find /etc/primacy* /var/lib/primacy* -printf '%p %s\\n'"
 _AGENT_LOG: Final = "journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID primacy-agent)"
@@ -37,8 +38,8 @@ async def _install(installation: Installation) -> dict[str, object]:
     await _make_mistakes(installation, commands[first_join].text)
     await installation.follow(commands[first_join:])
     figures = await installation.check_result()
-    for server in installation.servers:  # Debian's options have none of these.
-        for name, value in safe_values_of(Flavor.MARIADB).items():
+    for server in installation.servers:
+        for name, value in _SAFE_VALUES.items():
             (row,) = await server.sql(f"SHOW GLOBAL VARIABLES LIKE '{name}'")
             assert row["Value"] == value, (server, row)
     return figures
