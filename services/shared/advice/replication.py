@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.advice.advice import Advice, RunSql
+from services.shared.advice.advice import Advice, RunSql, by_hand
 from services.shared.mysql.read_only import BINDS_ADMINISTRATORS
 from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -52,6 +52,14 @@ _REMEDIES: Final = {
 def has_storage_error(channel: ReplicationChannel) -> bool:
     """Return whether the applier, or one of its workers, has stopped because it cannot write."""
     return not STORAGE_ERRORS.isdisjoint(channel.applier_errors)
+
+
+def advise_full_relay_log(replica: InstanceKey) -> Advice:
+    """Advise on a replica that receives nothing until its running applier has freed space in the relay log."""
+    return by_hand(
+        f"end the lock or the long transaction that delays the SQL thread of {replica}; SHOW PROCESSLIST shows it",
+        f"raise relay_log_space_limit in the option file of {replica}, and restart it",
+    )
 
 
 def advise_grants(server: Instance, primary: Instance | None, grants: tuple[str, ...]) -> Advice:

@@ -2,6 +2,7 @@
 
 Decisions depend on numbers and states, not on message texts, which change between versions. Only two numbers have no
 column, and are taken from a text here. With an unknown wording they are unknown, and a stopped IO thread stays stopped.
+A full relay log shows only in the name of the IO thread's stage; it changes no decision, only the advice.
 
 MySQL shows the configuration in tables whose columns depend on the version: columns that a row lacks are settings that
 the server does not support. MariaDB shows it in `SHOW ALL SLAVES STATUS`, except `replicate_rewrite_db`.
@@ -172,6 +173,7 @@ def _channel(row: Row) -> ReplicationChannel:
         used_up_attempts=io_state is ThreadState.OFF and _is_last_attempt(io_error, row),
         retry_period=_retry_period(io_error, row) if io_state is ThreadState.OFF else None,
         runs_until=_runs_until(row),
+        is_relay_log_full="relay log space" in _text(_renamed(row, "Replica_IO_State")),
         io_state=io_state,
         sql_state=_SQL_STATES.get(_text(_renamed(row, "Replica_SQL_Running")).lower(), ThreadState.UNKNOWN),
         io_errno=_number(row.get("Last_IO_Errno")),

@@ -226,6 +226,7 @@ class ReplicationChannel(Value, frozen=True):
     retry_period: timedelta | None = None
     runs_until: bool = False
     idle_time: datetime | None = None
+    is_relay_log_full: bool = False
 
     @property
     def endpoint(self) -> InstanceKey:

@@ -31,7 +31,7 @@ from services.shared.advice.advice import (
     by_hand,
 )
 from services.shared.advice.login import ENABLE_TLS, INCONCLUSIVE_FAILURES, explain_failed_probe, refused_login_remedy
-from services.shared.advice.replication import NEW_SERVER_ID
+from services.shared.advice.replication import NEW_SERVER_ID, advise_full_relay_log
 from services.shared.mysql.commit_waits import MIN_WAIT_S
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost_own, never_sent
 from services.shared.registry.durability import (
@@ -68,6 +68,7 @@ _MAX_COMMIT_WAIT: Final = timedelta(seconds=3)
 """A wait is seen when it is 2 s old, and its finding is pending for 5 s. The sum is the default timeout of semi-sync;
 backups and large transactions block commits for less time."""
 _SMALLEST_GROUP: Final = 3
+_FULL_RELAY_LOG: Final = "it receives nothing, because its relay log has reached relay_log_space_limit"
 ACKNOWLEDGING_REPLICA: Final = by_hand("start or repair a semi-sync replica")
 
 _USELESS: Final = frozenset({FailureKind.REFUSED, FailureKind.NOT_UNDERSTOOD})
@@ -150,10 +151,11 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
         others = "" if replaceable else ", and no other server of the cluster can be read"
         return _answer(first, str(first.key)) + others, Advice.of(StartServer.of(first))
     if _lacks_acknowledgers(first, view):
-        return (
-            f"commits on {first.key} hang, because no replica sends a semi-sync acknowledgement",
-            ACKNOWLEDGING_REPLICA,
-        )
+        description = f"commits on {first.key} hang, because no replica sends a semi-sync acknowledgement"
+        replicas = (replica for replica in view.replicas_of(first.key) if replica.responds)
+        if full := [replica.key for replica in replicas if any(one.is_relay_log_full for one in replica.channels)]:
+            description += f": the relay log of {names_of(full)} has reached relay_log_space_limit"
+        return description, ACKNOWLEDGING_REPLICA
     if first.commit_wait is not None and _commits_wait(first, view):
         return why_commits_wait(first.key, first.commit_wait, view.context.now)
     if first.is_outside_group:
@@ -394,7 +396,8 @@ def broken(view: ClusterView) -> Iterator[Seen]:
             checks = (_skips_its_own, _lacks_unlogged, _has_missed)  # The first names the most specific cause.
             yield from islice((seen for check in checks for seen in check(replica, channel, view)), 1)
             continue
-        yield Seen(replica.key, f"its {thread} has stopped with error {number}: {text}", channel=channel.name)
+        description = f"its {thread} has stopped with error {number}: {text}"
+        yield Seen(replica.key, description + f"; {_FULL_RELAY_LOG}" * channel.is_relay_log_full, channel=channel.name)
 
 
 def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: ClusterView) -> Iterator[Seen]:
@@ -470,6 +473,8 @@ def not_applying(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
         if channel.is_applier_stopped and not channel.is_receiver_stopped and not _error(channel)[0]:
             description = f"its SQL thread is stopped, while its IO thread still receives from {channel.source}"
+            if channel.is_relay_log_full:
+                description = f"its SQL thread is stopped, and {_FULL_RELAY_LOG}"
             yield Seen(replica.key, description, channel=channel.name)
 
 
@@ -535,6 +540,10 @@ def lagging(view: ClusterView) -> Iterator[Seen]:
         if seen := _held_back(replica, channel, view):
             reported.add(replica.key)
             yield seen
+            continue
+        if channel.is_relay_log_full and channel.is_applying:
+            reported.add(replica.key)
+            yield Seen(replica.key, _FULL_RELAY_LOG, advise_full_relay_log(replica.key))
             continue
         lag = channel.known_lag
         if lag is None or not channel.lags(view.context.lag) or not channel.is_applying:

@@ -486,6 +486,19 @@ def test_remedy_for_a_refused_login_begins_with_the_password(io_state: ThreadSta
     assert "`primacy server replication set-password db0:3306`" in notice.advice.text
 
 
+@pytest.mark.parametrize(
+    ("applier", "kind"),
+    [
+        ({}, K.REPLICA_LAGS),
+        ({"sql_state": ThreadState.OFF}, K.REPLICA_NOT_APPLYING),
+        ({"sql_state": ThreadState.OFF, "sql_errno": 1062}, K.REPLICA_BROKEN),
+    ],
+)
+def test_full_relay_log_is_named_whatever_holds_the_applier(applier: dict[str, Any], kind: K) -> None:
+    notice, *_ = notices(P, with_channel(R1, is_relay_log_full=True, **applier), R2)
+    assert (notice.kind, "has reached relay_log_space_limit" in notice.seen) == (kind, True)
+
+
 @pytest.mark.parametrize(("error", "remedy"), [(2061, "GET_SOURCE_PUBLIC_KEY"), (3159, "TLS"), (1129, "FLUSH LOCAL")])
 def test_login_that_is_refused_with_the_right_password_has_its_own_remedy(error: int, remedy: str) -> None:
     (notice,) = notices(P, with_channel(R1, io_state=ThreadState.CONNECTING, io_errno=error), R2)

@@ -284,3 +284,15 @@ def test_error_of_a_channel_is_that_of_the_worker_which_has_stopped_the_others(
     ]
     (channel,) = with_failed_workers(channels, rows)
     assert (channel.sql_errno, channel.failed_workers[0].error) == (1062, "error 1062")
+
+
+@pytest.mark.parametrize(
+    ("stage", "is_full"),
+    [
+        ("Waiting for the replica SQL thread to free relay log space", True),
+        ("Waiting for the slave SQL thread to free enough relay log space", True),
+        ("Queueing source event to the relay log", False),
+    ],
+)
+def test_full_relay_log_shows_in_the_stage_of_the_io_thread(stage: str, is_full: bool) -> None:
+    assert channels_from_rows([MYSQL_8_4 | {"Replica_IO_State": stage}])[0].is_relay_log_full is is_full

@@ -274,6 +274,7 @@ FULL = Instance(
             used_up_attempts=True,
             retry_period=timedelta(seconds=3),
             runs_until=True,
+            is_relay_log_full=True,
             configured_source=InstanceKey("db-vip", 3306),
         ),
     ),

@@ -15,13 +15,15 @@ from services.recovery.core.procedures.safety.degradation import are_received_co
 from services.recovery.core.procedures.safety.durability import find_awaited_servers, why_unattainable
 from services.recovery.core.rules.advice import dry_runs, rejoin
 from services.recovery.core.rules.advice.problem import Problem
-from services.recovery.core.rules.advice.replica import advise_refused_login
+from services.recovery.core.rules.advice.replica import advise_refused_login, advise_stopped_channel
 from services.recovery.core.rules.decision.decision import DecisionInput
 from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
 from services.shared.advice.login import account_remedy, may_have_old_password
+from services.shared.advice.replication import advise_full_relay_log
 from services.shared.mysql.extra_transactions import never_sent
 from services.shared.registry.policy import Durability, Mode
-from services.shared.topology.instance import Instance
+from services.shared.topology.findings import FindingKind
+from services.shared.topology.instance import Instance, responding
 from services.shared.topology.role import UNUSABLE, Role
 
 
@@ -52,7 +54,23 @@ def _advise_semi_sync_replica(problem: Problem, primary: Instance, inputs: Decis
     repair = rejoin.advise_rejoin_or_rebuild(inputs, awaited[0].key) if is_unusable or is_indirect else problem.manual
     if inputs.open is not None and inputs.open.kind is RecoveryKind.REBUILD:
         repair = Advice.of(WaitUntil(f"the rebuild of {inputs.open.failed} has ended"))
+    if cause := _advise_full_relay_logs(primary, inputs):
+        repair = cause
     return _advise_refused_replica(primary, inputs) | rejoin.advise_starting_members(inputs) | repair
+
+
+def _advise_full_relay_logs(primary: Instance, inputs: DecisionInput) -> Advice:
+    """Advise on the first replica whose relay log is full, unless another replica can receive."""
+    replicas = responding(inputs.cluster.snapshot.direct_replicas(primary.key))
+    channels = [(replica, channel) for replica in replicas if (channel := replica.channel_from(primary.key))]
+    receiving = [(replica, channel) for replica, channel in channels if channel.is_receiving]
+    if not receiving or not all(channel.is_relay_log_full for _, channel in receiving):
+        return NO_ADVICE
+    replica, channel = receiving[0]
+    if channel.is_applying:
+        return advise_full_relay_log(replica.key)
+    kind = FindingKind.REPLICA_BROKEN if channel.has_applier_failed else FindingKind.REPLICA_NOT_APPLYING
+    return advise_stopped_channel(Problem(kind, replica.key, channel.name), replica, inputs)
 
 
 def _advise_refused_replica(primary: Instance, inputs: DecisionInput) -> Advice:
@@ -95,7 +113,7 @@ def advise_reduced_durability(problem: Problem, primary: Instance, inputs: Decis
             )
         gate = dry_runs.advise_opening_gate(inputs, RecoveryKind.RECONCILE, primary.key)
         catch_up = Advice.of(WaitUntil(f"{replicas[0].key} has caught up"))
-        return gate or catch_up
+        return gate or _advise_full_relay_logs(primary, inputs) or catch_up
     return problem.manual or _advise_waiting_for_settings(primary, inputs)
 
 

@@ -376,6 +376,15 @@ def test_commits_that_wait_name_a_refused_login_before_a_server_that_is_down(err
     assert remedy in given.recommended.text
 
 
+@pytest.mark.parametrize(
+    ("applier", "remedy"), [(ThreadState.ON, "end the lock"), (ThreadState.OFF, "replication start")]
+)
+def test_commits_that_wait_for_full_relay_logs_get_the_remedy_of_the_applier(applier: ThreadState, remedy: str) -> None:
+    full = replica("a", io_state=ThreadState.ON, sql_state=applier, is_relay_log_full=True)
+    assert remedy in advice(K.NO_WRITABLE_PRIMARY, UP, full, about="p").recommended.text
+    assert remedy not in advice(K.NO_WRITABLE_PRIMARY, UP, full, B, about="p").text
+
+
 def test_commits_that_wait_name_the_replica_that_is_down() -> None:
     given = advice(K.NO_WRITABLE_PRIMARY, UP, replace(A, reading=UNREADABLE), about="p")
     assert given.text.startswith("start mysqld at a:3306; or `primacy policy set")
