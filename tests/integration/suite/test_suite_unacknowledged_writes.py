@@ -1,5 +1,6 @@
 """Under the default policy, mostly without agents: a primary that has acknowledged commits without a replica."""
 
+import asyncio
 import contextlib
 import signal
 from collections.abc import AsyncIterator, Iterator
@@ -183,6 +184,65 @@ async def test_agent_rescues_what_a_shutdown_has_acknowledged(lab: Lab, tmp_path
                 await primary.shutdown()
                 await shop.until(lambda: is_writable(replica))
         assert not await crowd.lost_ids(replica)
+
+
+@pytest.mark.mariadb
+async def test_shutdown_right_after_a_reset_of_the_replica_is_no_lossless_failure(lab: Lab, tmp_path: Path) -> None:
+    async with protected_pair(lab, tmp_path, Flavor.MARIADB) as shop:
+        primary, replica = shop.primary, shop.replica
+        await shop.operator.run("policy set fleet --durability strict --degrade-after 60s --reason test")
+        await shop.suite.caught_up()
+        user = (await replica.query("SHOW SLAVE STATUS"))[0]["Master_User"]
+
+        async def is_seen_alone() -> bool:
+            return not (await shop.suite.node(1).instances())[primary.endpoint].semi_sync.clients
+
+        with Crowd([primary], idle=100) as crowd:
+            await writes_on(shop, crowd)
+            await primary.execute("SET sql_log_bin = 0", f"ALTER USER {user} ACCOUNT LOCK", f"KILL USER {user}")
+            await shop.until(is_seen_alone)
+            await primary.shutdown()
+            await shop.refuses_failover("shutdown")
+        await primary.start()
+        assert not await crowd.lost_ids(primary)
+
+
+@pytest.mark.mariadb
+@pytest.mark.parametrize("is_probed", [True, False], ids=["a probe has seen it", "after the last probe"])
+async def test_shutdown_with_a_large_transaction_in_transit_is_no_lossless_failure(
+    lab: Lab, tmp_path: Path, is_probed: bool
+) -> None:
+    async with protected_pair(lab, tmp_path, Flavor.MARIADB) as shop:
+        primary, replica = shop.primary, shop.replica
+        await shop.operator.run("policy set fleet --durability strict --degrade-after 60s --reason test")
+        await primary.execute("CREATE TABLE app.large (text LONGTEXT)")
+        await shop.suite.caught_up()
+        discovery = shop.suite.node(1).processes[Service.DISCOVERY]
+        large = "INSERT INTO app.large SELECT REPEAT('x', 100000) FROM app.seq_1_to_400"
+
+        async def is_probed_after_commit() -> bool:
+            return (await shop.suite.node(1).instances())[primary.endpoint].binlog_position.position > 40_000_000
+
+        with Crowd([primary], statements=[large], writers=1, account=primary.credentials.root):
+            if not is_probed:
+                discovery.signal(signal.SIGSTOP)
+            replica.stop()  # The commit takes longer than this, and the replica continues once the shutdown has begun.
+            await shop.until(lambda: has_waiting_commit(primary))
+            if is_probed:
+                await shop.until(is_probed_after_commit)
+            with Crowd([primary], idle=100) as crowd:
+                await shop.until(lambda: crowd.waiting == 40)
+                shutdown = asyncio.create_task(primary.shutdown())
+                await shop.until(lambda: crowd.count + crowd.errors >= 40)
+                replica.resume()
+                await shutdown
+            discovery.signal(signal.SIGCONT)
+        await shop.refuses_failover("shutdown")
+        assert not await replica.query("SELECT 1 FROM app.large LIMIT 1")
+
+
+async def has_waiting_commit(primary: LabInstance) -> bool:
+    return await primary.status("Rpl_semi_sync_master_wait_sessions") != "0"
 
 
 @pytest.mark.mariadb

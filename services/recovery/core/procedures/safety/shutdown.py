@@ -83,8 +83,11 @@ def _was_left_behind(replica: Instance, primary: Instance) -> bool:
     A shutdown waits neither for a large transaction in transit, nor for a replica whose connection was just reset.
     """
     channel, received = replica.channel_from(primary.key), get_received_position(replica, primary.key)
-    lacks_probed_commits = bool(primary.executed_gtids - get_received(replica, primary.key))
-    if lacks_probed_commits and (primary.semi_sync.clients == 0 or _is_far_behind(received, primary.binlog_position)):
+    received_gtids = get_received(replica, primary.key)
+    # Only a later transaction shows that it has connected since a probe that found no replica.
+    if primary.semi_sync.clients == 0 and not (received_gtids - primary.executed_gtids).or_empty():
+        return True
+    if primary.executed_gtids - received_gtids and _is_far_behind(received, primary.binlog_position):
         return True
     # An applier without a backlog stands at the beginning of a transaction that has arrived in part.
     if channel is None or not has_applied_relay_log(replica, primary.key):

@@ -75,8 +75,8 @@ def test_end_of_mariadb_needs_a_replica_that_was_receiving(probes, is_proven):
     assert is_proven or "looks like a crash" in loss.proof
 
 
-@pytest.mark.parametrize(("received", "is_proven"), [(99, False), (100, True)], ids=["reset", "connected again"])
-def test_replica_that_the_last_probe_has_missed_needs_the_commits_that_waited_then(received, is_proven):
+@pytest.mark.parametrize(("received", "is_proven"), [(99, False), (100, False), (101, True)])
+def test_replica_that_the_last_probe_has_missed_must_have_received_more_since(received, is_proven):
     loss = loss_after(ended(clients=0), probed(0.01, received=received, **LOST))
     assert loss.state is (LossState.PROVEN_NONE if is_proven else LossState.UNKNOWN)
 
