@@ -7,6 +7,9 @@ only an interruption of semi-sync ends them. That reports success to every clien
    privileged client which reconnects.
 2. The sessions of applications are killed. No client is then left with a write in progress.
 3. Only then is the wait interrupted. It is never left off, so the proof by semi-sync holds wherever this is cut short.
+
+`XA COMMIT` passes the request, and a full server has no session for it. So on MariaDB, the interruption itself kills
+the sessions that have connected since step 2.
 """
 
 from collections.abc import Iterator
@@ -48,7 +51,7 @@ def refuse_all_writes(work: AnyWork, refusal: RefuseAllWrites, bound: timedelta)
                 raise
         else:
             return
-        # Waiting commits fill the server, and keep new clients out as the lock would.
+        # Waiting commits fill the server, so the interruption alone must keep new clients out.
         if _try_refusal(work, refusal, bound):
             return
         interrupt_wait(work)

@@ -164,3 +164,23 @@ def lock_out(read_only: str, *, replicates: bool = False) -> str:
     at_once = f"EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 0 FOR {read_only}'; {_REQUIRE_NO_WAIT}"
     last = f"IF @@GLOBAL.rpl_semi_sync_master_enabled THEN {at_once}; ELSE {read_only}; END IF"
     return f"{_BEGIN} {new_sessions}; {_END_SESSIONS}; {_END_OWN_WRITES}; {last}; END"
+
+
+def without_clients(statement: str) -> str:
+    """Return a statement that runs `statement` at a moment when no application has a session.
+
+    A client that reconnects can begin a commit between two round trips of a fence. So the server itself kills the
+    sessions right before the statement. Until then, the lowest `max_connections` refuses new ones, also privileged
+    ones if eleven sessions remain. With fewer, a client would have to log in and commit within those few kills.
+    """
+
+    def set_limit(value: str) -> str:
+        return f"BEGIN DECLARE EXIT HANDLER FOR 1227 BEGIN END; SET GLOBAL max_connections = {value}; END"
+
+    # Directly within a compound statement, each assignment of a `SET` is a statement of its own.
+    return (
+        "BEGIN NOT ATOMIC DECLARE old_limit BIGINT DEFAULT @@GLOBAL.max_connections;"
+        " DECLARE CONTINUE HANDLER FOR 1094, 1095 BEGIN END;"
+        f" DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN {set_limit('old_limit')}; RESIGNAL; END;"
+        f" {set_limit('10')}; {_END_SESSIONS}; EXECUTE IMMEDIATE '{statement}'; {set_limit('old_limit')}; END"
+    )

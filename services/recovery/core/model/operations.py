@@ -29,7 +29,7 @@ from services.shared.mysql.change_source import (
 )
 from services.shared.mysql.dialect import MASK, Dialect, account, identifier, literal
 from services.shared.mysql.option_file import option_lines
-from services.shared.mysql.read_only import ADMIT, BINDS_ADMINISTRATORS, KEEP_READ_LOCK, lock_out
+from services.shared.mysql.read_only import ADMIT, BINDS_ADMINISTRATORS, KEEP_READ_LOCK, lock_out, without_clients
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.channel import (
     BinlogPosition,
@@ -277,14 +277,16 @@ class InterruptWait(SetSemiSync, frozen=True, tag="InterruptWait"):
     """Acknowledges the waiting commits to their clients, while later ones still wait.
 
     It is one statement, so a connection that is lost cannot leave the wait off. A commit whose thread wakes up only
-    after the statement continues to wait, so it may have to be repeated.
+    after the statement continues to wait, so it may have to be repeated. On MariaDB, it first kills the sessions of
+    applications.
     """
 
     source: bool | None = True
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         (name,) = self.variables(dialect)
-        return (f"SET GLOBAL {name} = OFF, GLOBAL {name} = ON",)
+        statement = f"SET GLOBAL {name} = OFF, GLOBAL {name} = ON"
+        return (without_clients(statement) if dialect.mariadb else statement,)
 
 
 class Degrade(SetSemiSync, frozen=True, tag="Degrade"):
