@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.errors import HoldOver
+from services.recovery.core.model.errors import GivenUp, HoldOver
 from services.recovery.core.model.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
 from services.recovery.core.model.servers.agents import format_tail_export_command
 from services.recovery.core.model.servers.copies import (
@@ -243,7 +243,12 @@ def clone(work: AnyWork) -> StepResult:
     deadline_s = monotonic_s() + (MAX_RESTART_S if is_confirmed else _MAX_SILENCE_S)
     problem = "it has not stopped"
     while monotonic_s() < deadline_s:
-        work.guard.check_wait()
+        try:
+            work.guard.check_wait()
+        except GivenUp:
+            if is_confirmed:  # No cancellation undoes it: the server restarts with the copy.
+                return work.done(f"it is a copy of {step.source}; its restart was not awaited")
+            raise
         try:
             with work.adapter.session(state.key) as session:
                 copy = session.read_server(state)
@@ -268,8 +273,9 @@ def donor_account(settings: ExecutorSettings) -> ReplicationAccount:
 
 def _copy(work: AnyWork, copy: Clone, password: str) -> None:
     """Send the clone from another thread, so that its progress is shown, and a silent server is not waited for."""
-    # After a cancellation, the runner kills the statement within the grace.
-    with work.pending(copy, work.limits.statement, _MAX_CLONE, password, grace_s=_POLL_S) as copying:
+    # After a cancellation, the runner kills the statement within the grace. Its result then shows what became of the
+    # data: the clone may have dropped nothing yet, or may have completed before the kill.
+    with work.pending(copy, work.limits.statement, _MAX_CLONE, password, grace_s=_POLL_S) as copying, suppress(GivenUp):
         _show_progress(work, copying)
     copying.result()
 

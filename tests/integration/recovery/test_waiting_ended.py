@@ -20,7 +20,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepK
 from services.recovery.core.procedures.engine.machine import RecoveryMachine
 from services.shared.mysql.privileges import Task
 from tests.support.recovery.fakes import FakeLease
-from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery
+from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows
 
 CLONES = ("--plugin-load-add=mysql_clone.so",)
 
@@ -133,3 +133,28 @@ async def cancelled_while_it_copies(node_state: LabWorld, fleet: Fleet) -> None:
     assert "a further rebuild copies it again" in ended.error
     assert await is_writable(r1)
     assert ended.last_step(StepKind.ATTACH) is None
+
+
+@pytest.mark.mysql
+@pytest.mark.timeout(240)
+async def test_clone_that_has_completed_before_its_cancellation_is_not_reported_as_lost_data(lab: Lab) -> None:
+    p, r1 = fleet = await lab.deploy("p -> r1", options=CLONES)
+    await fleet.permit(Task.CLONE)
+    await insert(p, 1)
+    await fleet.caught_up()
+    world = await LabWorld.of(fleet)
+    recovery = replace(new_recovery(key_of(r1), 7, RecoveryKind.REBUILD), started_by="ada", successor=key_of(p))
+    run = world.run(RecoveryMachine(replace(recovery, recovery_id=str(uuid.uuid4()))), FakeLease(7))
+    try:
+        going = await begun(world, run, StepKind.COPY)
+        await eventually(lambda: not r1.running, within=120)  # It stops after the clone, and has no supervisor.
+        await run.cancel("ada: not now")
+        await going
+    finally:
+        world.executor.stop()
+
+    assert run.recovery.state is RecoveryState.CANCELLED
+    assert "the clone was complete by then" in run.recovery.error
+    assert "may be gone" not in run.recovery.error
+    await r1.start()
+    assert await rows(r1) == await rows(p)

@@ -91,8 +91,21 @@ def rebuild_server(run: Run) -> Procedure[None]:
             raise
         if run.recovery.begun_copy.subject and not run.recovery.cancelled_by.startswith(PREEMPTED_BY):
             yield from _detach_uncompared_copy(run)
-        state = "" if run.is_done(StepKind.COPY) else "its data may be gone: "
-        raise Abort(f"{abort}; {state}a further rebuild copies it again") from None
+        raise Abort(f"{abort}; {_describe_data_after_abort(run)}a further rebuild copies it again") from None
+
+
+def _describe_data_after_abort(run: Run) -> str:
+    """Return what an unfinished rebuild has left, as the start of a clause.
+
+    A clone can complete although it is cancelled. The server then restarts, and may replicate with the donor's channel.
+    """
+    copy = run.recovery.begun_copy
+    may_resume = bool(run.recovery.cancelled_by) and copy is not None and not copy.subject
+    if run.is_done(StepKind.COPY):
+        return "the clone was complete by then; unless the server replicates again, " if may_resume else ""
+    if may_resume:
+        return "the clone may still have completed; unless the server replicates again, its data may be gone: "
+    return "its data may be gone: "
 
 
 def _plan_from_run(run: Run) -> Plan:
