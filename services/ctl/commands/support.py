@@ -12,9 +12,20 @@ from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import audit_pb2, registry_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import diagnostics_pb2, diagnostics_pb2_grpc, recovery_pb2
+from primacy.recovery.v1 import diagnostics_pb2, diagnostics_pb2_grpc, incident_pb2, recovery_pb2
 
-from services.ctl.client import AUDIT, DISCOVERY, GET_STATUS, RECOVERY, REGISTRY, Api, Suite, get_health, known_nodes
+from services.ctl.client import (
+    AUDIT,
+    DISCOVERY,
+    GET_STATUS,
+    INCIDENTS,
+    RECOVERY,
+    REGISTRY,
+    Api,
+    Suite,
+    get_health,
+    known_nodes,
+)
 from services.ctl.command import command
 from services.ctl.commands.findings import list_findings
 from services.ctl.failure import CtlError, Exit
@@ -74,6 +85,7 @@ def _read_fleet(suite: Suite) -> dict[str, Awaitable[Message]]:
         "status": get_health(suite, ""),
         "findings": list_findings(suite, least=analysis_pb2.SEVERITY_INFO),
         "topology": suite.first(DISCOVERY.call(lambda stub: stub.GetTopology, discovery_pb2.GetTopologyRequest())),
+        "incidents": suite.all(INCIDENTS, lambda stub: stub.ListIncidents, incident_pb2.ListIncidentsRequest()),
         "recoveries": suite.all(RECOVERY, lambda stub: stub.ListRecoveries, recoveries),
         "audit": suite.all(AUDIT, lambda stub: stub.ListAuditRecords, audit_pb2.ListAuditRecordsRequest()),
         "policies": suite.all(REGISTRY, lambda stub: stub.ListPolicies, registry_pb2.ListPoliciesRequest()),

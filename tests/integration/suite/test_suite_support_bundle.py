@@ -40,7 +40,7 @@ async def test_bundle_has_all_nodes_and_no_secret(lab: Lab, tmp_path):
         partial = await operator.run(f"node support-bundle {tmp_path}/partial.tar.gz", code=4)
 
     files = unpack(tmp_path / "whole.tar.gz")
-    assert {"status.json", "topology.json", "recoveries.json", "policies.json"} < files.keys()
+    assert {"status.json", "topology.json", "incidents.json", "recoveries.json", "policies.json"} < files.keys()
     assert "Duplicate entry '(removed)" in files["topology.json"]
     logs = [list(map(json.loads, text.splitlines())) for name, text in files.items() if name.endswith("log.jsonl")]
     assert [{entry["service"] for entry in log} for log in logs] == [
