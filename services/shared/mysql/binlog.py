@@ -10,6 +10,7 @@ import uuid
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import IO, Any, Final, NamedTuple
+lazy from compression import zstd
 
 from services.shared.topology.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 
@@ -151,14 +152,12 @@ def first_listed_gtid(events: Iterable[Mapping[str, Any]]) -> Gtid | None:
 @contextmanager
 def open_payload(body: bytes) -> Iterator[IO[bytes]]:
     """Yield the events in a compressed transaction of MySQL as a file; raise `ValueError` if it is damaged."""
-    import zstandard  # Few logs need it.
-
     offset = 0
     try:
         while body[offset]:  # Fields with type, length and value, up to type 0. Each value is one short number.
             offset += 2 + body[offset + 1]
-        yield zstandard.ZstdDecompressor().stream_reader(body[offset + 1 :])
-    except (IndexError, zstandard.ZstdError) as error:
+        yield io.BufferedReader(zstd.ZstdFile(io.BytesIO(body[offset + 1 :])))
+    except (IndexError, EOFError, zstd.ZstdError) as error:
         raise ValueError(f"a compressed transaction is damaged: {error}") from None
 
 

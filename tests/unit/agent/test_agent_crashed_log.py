@@ -10,11 +10,11 @@ import os
 import struct
 import uuid
 from collections.abc import Iterable, Iterator
+from compression import zstd
 from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-import zstandard
 from primacy.recovery.v1 import agent_pb2 as pb
 
 from lab.errors import MissingPrerequisite
@@ -48,7 +48,7 @@ def mariadb(number: int, *events: tuple[int, bytes], flags: int = 0x0C) -> Event
 
 def compressed(*events: tuple[int, bytes]) -> tuple[int, bytes]:
     content = b"".join(HEADER.pack(0, kind, 1, HEADER.size + len(body), 0, 0) + body for kind, body in events)
-    return Kind.TRANSACTION_PAYLOAD, b"\x02\x01\x00\x00" + zstandard.compress(content)
+    return Kind.TRANSACTION_PAYLOAD, b"\x02\x01\x00\x00" + zstd.compress(content)
 
 
 def log_of(events: Iterable[tuple[int, bytes]], *, earlier: int = 0, in_use: bool = True, server_id: int = 1) -> bytes:
