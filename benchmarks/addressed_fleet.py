@@ -4,8 +4,6 @@ Every address stands for a cluster of its own. What a server says of itself is t
 keys by address gives each endpoint an identity of its own, and lets replicas read from the source at their own address.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable

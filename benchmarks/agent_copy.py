@@ -4,8 +4,6 @@ Both include the prepare. A `staged` copy also includes the checks, TLS and the 
 the swap and the start of the server. The sizes in `SIZES_MB` show whether the agent's memory grows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

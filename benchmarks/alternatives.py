@@ -9,8 +9,6 @@ network outages of 1.5 s must cause no failover.
 cost of a commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -4,8 +4,6 @@ A full pass judges every instance; a single change is a reading of one replica, 
 the analyst; from a delta to its finding it passes the converters both ways, as between two services, without the wire.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import time

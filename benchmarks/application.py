@@ -1,7 +1,5 @@
 """The application whose outage is measured. It has a connection to each server, as a pool or a proxy does."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

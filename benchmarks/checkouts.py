@@ -4,8 +4,6 @@
 own benchmark, because commands and the lab change. The field `code` of each line is `before` or `now`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

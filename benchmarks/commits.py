@@ -7,8 +7,6 @@ Replication or Galera. The same inserts run on them in turn, from 1 and from 16 
 default durability, and with its semi-sync alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -10,8 +10,6 @@ volumes and built images.
 `BEFORE=commit` measures the containers of that commit first. `COMPOSE` replaces the command `docker compose`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

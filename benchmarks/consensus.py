@@ -13,8 +13,6 @@ by commas; without it all of them run:
 - `idle`: CPU and memory of each member while nothing happens
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Clients that commit steps of 256 bytes through a member's API, so many in flight."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -1,7 +1,5 @@
 """Parts of one member, measured in this process: its loop, a snapshot, a start."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

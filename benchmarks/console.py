@@ -4,8 +4,6 @@ A fleet that exists as messages changes ten times a second; pages read the feed 
 this process: the gateway, and the little that the messages cost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import time

@@ -31,8 +31,6 @@ Once a primary that hung or vanished is back, an application writes to it over a
 that fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

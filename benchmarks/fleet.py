@@ -18,8 +18,6 @@ servers in four data centres, whose positions move all the time; two clusters ar
 `center`. With `BUSY=1`, 8 endless loops per core run from the start of the node on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

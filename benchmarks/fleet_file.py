@@ -13,8 +13,6 @@ Then it kills one real primary while nothing else happens, and the other one whi
 comparing, the checks of consensus, the plan, and the log entry on one member. Calls and the store are left out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

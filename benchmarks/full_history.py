@@ -1,7 +1,5 @@
 """Gives a running node as much history as it keeps: copies of one real switchover, spread over its clusters."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Mapping, Sequence

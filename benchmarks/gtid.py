@@ -4,8 +4,6 @@ Two sets of so many intervals each, of one server, the second a transaction late
 of the other and is cut. MySQL's sets and MariaDB's share the arithmetic; MySQL's are measured.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Switchovers of `benchmarks.failover`: the primary hands over to a replica and back, under writes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Mapping

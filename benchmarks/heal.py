@@ -9,8 +9,6 @@ With agents, a rewind removes what the old primary alone has. Without them, the 
 The copy of MariaDB by agents follows; see `agent_copy.py`. `MODE=power-cut` or `MODE=copy` measures one of the two.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import getpass

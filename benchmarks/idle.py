@@ -8,8 +8,6 @@ after the other nodes were killed, so that it does not share its libraries with 
 it runs; its memory is the resident set size. `FLAVOR=mariadb` chooses the servers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """A primary that vanished a while ago, and is replaced only now, because a person asks for it."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from typing import Final

@@ -22,8 +22,6 @@ With `CORES=0.5`, as root, the nodes and servers share a quota of that many core
 Memory grows fastest until the journal has its 1,000 recoveries. `NODES=1 RUNS=0 SWITCHOVERS=2000` goes beyond that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

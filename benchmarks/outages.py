@@ -12,8 +12,6 @@ has a connection to each server, as a pool or a proxy does.
 benchmarks page.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

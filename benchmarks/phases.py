@@ -1,7 +1,5 @@
 """Who waits for what in a failover: the durations of its phases."""
 
-from __future__ import annotations
-
 from primacy.recovery.v1 import recovery_pb2
 
 

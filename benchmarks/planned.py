@@ -20,8 +20,6 @@ to 8.4. `crowd` has a third client: 800 connections that HAProxy holds during th
 | `lost_acknowledged_writes` | rows that are missing on the primary afterwards |
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -10,8 +10,6 @@ in this process, without its gRPC server. `MODE` is a list of what to measure, a
 - `watch`: as many instances as values, `WATCHERS` streams in another process: from a change to its arrival at the last.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

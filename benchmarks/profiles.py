@@ -1,7 +1,5 @@
 """The conditions of `benchmarks.failover`: profiles set them up, and they are read back from the servers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import statistics

@@ -6,8 +6,6 @@ that take long; without it, the tables of availability and reads are kept. `SECT
 sections, and keeps all other figures.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import platform

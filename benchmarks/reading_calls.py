@@ -5,8 +5,6 @@ and `{recovery}` stand for the largest cluster and what belongs to it. `{inciden
 The other names are files.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from importlib import resources

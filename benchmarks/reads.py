@@ -13,8 +13,6 @@ server a site, and the history is full (see `full_history`). `reading_calls` lis
 `CELLS` is a regular expression that selects calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Answers of a real server, kept as they came: scripted servers give the same ones, with other names and positions."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Figures as JSON lines on standard output; progress on standard error."""
 
-from __future__ import annotations
-
 import json
 import math
 import sys

@@ -1,7 +1,5 @@
 """The sequential round trips of a failover, as the simulator counts them: `python -m benchmarks.round_trips`."""
 
-from __future__ import annotations
-
 import itertools
 
 from benchmarks.report import report_value

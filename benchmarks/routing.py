@@ -4,8 +4,6 @@
 process, so the figure is their sum, and includes the scripted services behind them. Each run lasts two seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

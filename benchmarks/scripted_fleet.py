@@ -1,7 +1,5 @@
 """A fleet that exists as values only, and a prober that reads it at once: all is measured but the probing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta

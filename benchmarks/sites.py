@@ -23,8 +23,6 @@ With `BUSY=1`, 8 endless loops per core run meanwhile.
 if a write is lost, if two servers acknowledge, or if the checksums of the servers differ.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

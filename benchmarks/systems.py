@@ -1,7 +1,5 @@
 """The systems that benchmarks compare: primacy, Group Replication and Galera, each with three servers."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -4,8 +4,6 @@ Another process makes small calls on loopback, one after another, to a server th
 which gRPC itself has TLS. Each run has 200 calls on a new connection; the processor time is that of the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -4,8 +4,6 @@ Prints `ready` when all streams have their snapshot; then, whenever the last of 
 version, one line: the version, and the monotonic time, which is the same for all processes of a machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

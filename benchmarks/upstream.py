@@ -3,8 +3,6 @@
 The time runs from the first write that the new primary acknowledges until it has a row that the upstream wrote later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

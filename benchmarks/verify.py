@@ -12,8 +12,6 @@ of the replica are changed. Needs the Debian packages `sysbench` and `percona-to
 | `planted_found_percent` | of the rows that were changed, deleted or inserted, those that primacy names |
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

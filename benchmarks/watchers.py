@@ -1,7 +1,5 @@
 """How soon a change has reached everybody who watches: a part of `benchmarks.probe`."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

@@ -4,8 +4,6 @@ A server answers each reading statement as a real one of its role does, with nam
 that change replication or `read_only` take effect, so that a recovery finds what it expects; all others succeed.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

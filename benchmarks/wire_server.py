@@ -5,8 +5,6 @@ replica whose answers are copied. After that each line names a data centre, `van
 from then on; the caller sees to it that no packet reaches them. It ends with its standard input.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import resource

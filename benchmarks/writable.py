@@ -1,7 +1,5 @@
 """Watches which servers take writes at the same moment."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Exits with 0 only if writes resumed on the successor, none that was acknowledged
 follows it, and the cluster is healthy again with the former primary as a replica.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

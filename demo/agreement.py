@@ -1,7 +1,5 @@
 """Waiting until all nodes see what they should see."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

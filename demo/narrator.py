@@ -1,7 +1,5 @@
 """Says what happens, in short lines with colours."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -1,7 +1,5 @@
 """`python -m demo.playground`: MySQL servers, three nodes and an application, with faults on request, until Ctrl-C."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """What came of it, read from the servers and from the application, not from the suite."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

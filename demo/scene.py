@@ -1,7 +1,5 @@
 """Prints the events after the kill as they happen."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import dataclass, field

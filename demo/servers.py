@@ -1,7 +1,5 @@
 """The MySQL servers of the demo and the playground."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Container
 from typing import Final

@@ -1,7 +1,5 @@
 """The story: build, watch, kill, recover, count, heal, switch back."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any, Final

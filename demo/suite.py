@@ -1,7 +1,5 @@
 """A suite of three nodes, started as an operator would: by `primacy up`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """What the suite says, asked for the story: node by node, or from the first that responds."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass

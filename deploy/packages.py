@@ -7,8 +7,6 @@ The build runs on x86-64, and needs no emulator: the Python of the amd64 package
 bytecode for both architectures.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import hashlib

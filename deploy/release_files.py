@@ -1,7 +1,5 @@
 """`python -m deploy.release_files DIRECTORY`: add bills of materials and checksums to the packages of a release."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import sys

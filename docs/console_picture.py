@@ -1,7 +1,5 @@
 """Draws `docs/console.png`: the web console of the playground after a real failover. `make console-picture`."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

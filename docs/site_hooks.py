@@ -1,7 +1,5 @@
 """Hooks of MkDocs, for `make site`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any, Final

@@ -6,8 +6,6 @@ python -m lab install-stores              installs the other programs that tests
 python -m lab up "p -> r1 r2(r3)"         runs a topology until interrupted
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

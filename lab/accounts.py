@@ -1,7 +1,5 @@
 """The accounts every server of the lab has, with the rights their users have in production."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

@@ -1,7 +1,5 @@
 """A real Chromium for tests of the web console: Debian's package, unpacked into the cache like the database servers."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Processes that are short of processor time: on a machine whose cores are all taken, or under a quota."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

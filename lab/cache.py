@@ -1,7 +1,5 @@
 """Where installed servers and prepared data directories are kept between runs."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

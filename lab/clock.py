@@ -3,8 +3,6 @@
 libfaketime 0.9.10, which Debian 12 has, makes Python's `time.sleep` fail unless it also steps the monotonic clock.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta

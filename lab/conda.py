@@ -1,7 +1,5 @@
 """Installs programs from conda-forge, which keeps old versions. Needs neither privileges nor a conda client."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from pathlib import Path

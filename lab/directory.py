@@ -1,7 +1,5 @@
 """Directories of running labs, and the removal of those whose lab is gone."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -4,8 +4,6 @@ MySQL 9.7 and both series of MariaDB come from Debian, all other versions of MyS
 MySQL only in its unstable suite, which drops old versions, so only `make test-versions` uses 9.7.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The programs with which a DBA copies and repairs servers: the dump client of each flavour, and Percona Toolkit."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Options with which a MariaDB server of the lab encrypts its binary log."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 from typing import Final

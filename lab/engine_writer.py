@@ -1,7 +1,5 @@
 """An application whose SQLAlchemy engine follows the primary with `primacy.client`."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """What can go wrong in the lab; each text says what to do about it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -1,7 +1,5 @@
 """The instances of one deployment."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping
 

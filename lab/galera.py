@@ -1,7 +1,5 @@
 """Galera clusters: makes members of MariaDB servers that were deployed as primaries."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

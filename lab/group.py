@@ -3,8 +3,6 @@
 XCom needs its own port at each member; they are leased for the life of this process, as all ports of the lab are.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """A real HAProxy on loopback, out of Debian's packages like the database servers."""
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import itertools

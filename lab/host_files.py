@@ -4,8 +4,6 @@
 so it sees the disks that are mounted at that time.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import socket

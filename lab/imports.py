@@ -1,7 +1,5 @@
 """An import into a cluster from another team's server."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from lab.instance import LabInstance

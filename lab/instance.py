@@ -1,7 +1,5 @@
 """One server of the lab: its endpoint, its life and its deaths, and questions to it."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The lab: deploys fleets of real servers and leaves nothing behind."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import tempfile

@@ -1,7 +1,5 @@
 """Command lines of servers: small, but as durable and as strict as in production."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from dataclasses import dataclass

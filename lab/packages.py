@@ -7,8 +7,6 @@ Signatures are checked with `debian-archive-keys.asc`, because Ubuntu has no key
 the archive and release keys of Debian 12 and 13; https://ftp-master.debian.org/keys.html lists their fingerprints.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

@@ -4,8 +4,6 @@ The kernel's packet filter does it (nftables). Its table belongs to a process `n
 either ends, however it ends, the kernel removes the table.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """An application with a pool of connections, which records each transaction as it sees it."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Ports that no other lab on this machine takes, not even while the server behind one is down."""
 
-from __future__ import annotations
-
 import atexit
 import fcntl
 import functools

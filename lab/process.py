@@ -1,7 +1,5 @@
 """One operating system process of a server, and the signals it gets."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

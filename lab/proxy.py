@@ -1,7 +1,5 @@
 """A stretch of network that can break: a TCP proxy in front of one listener."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -4,8 +4,6 @@ Nodes call it by HTTP, because they may run as another user. A "host" is a direc
 `ssh` puts that directory on the path, and `systemctl` asks this process to stop or start the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Statements that make one lab instance replicate from another, and what tells that it does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack

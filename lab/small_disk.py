@@ -1,7 +1,5 @@
 """A small file system of one's own, to fill up for real."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Whose socket it is: what Linux knows of local TCP connections."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path

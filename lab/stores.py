@@ -1,7 +1,5 @@
 """Real stores on loopback: etcd, Consul, ZooKeeper and carbon, out of Debian's packages like the database servers."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The part of a supervisor that a clone needs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

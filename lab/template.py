@@ -1,7 +1,5 @@
 """Initialised data directories, made once per server version and copied for each instance."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Encrypts the lab's own questions with one context; PyMySQL would make one per connection (15 ms of CPU)."""
 
-from __future__ import annotations
-
 import ssl
 from functools import cache
 

@@ -15,8 +15,6 @@ Grammar; blanks separate, and are free around every sign:
 a data centre is in that of its source, a primary without one in `DEFAULT_DATA_CENTER`.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ All processes of a group name one another by the same endpoints; so who connects
 gRPC asks the HTTP proxy of its environment (`grpc_proxy`) for a tunnel to each endpoint: that is where it is told.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from types import TracebackType

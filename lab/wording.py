@@ -4,8 +4,6 @@ MySQL renamed its statements, variables and options in steps. The lab translates
 version as it stands. It does so apart from `services.shared.mysql.dialect`, whose mistakes the tests are to find.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Any, Final

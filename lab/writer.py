@@ -6,8 +6,6 @@ a pool or a proxy does: an outage is the servers', not the time of its own login
 a write without an answer took place is unknown, so it counts neither as acknowledged nor as lost.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

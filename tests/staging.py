@@ -5,8 +5,6 @@ Before the last step, the nodes are started as for servers of one's own. The pro
 and is removed with its volumes at the end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

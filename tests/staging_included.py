@@ -3,8 +3,6 @@
 `MYSQL_IMAGES` replaces the images on which the example runs. The other checks use the first one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import os

@@ -1,7 +1,5 @@
 """Runs the cells that the variables select."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """What a DBA does in an ordinary month. The fault happens at the `yield` of an activity."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -1,7 +1,5 @@
 """The cluster under test: its installation, and what activities and faults can do with it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """How users' hosts, topologies and settings differ. An environment combines a network and a deployment."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -8,8 +8,6 @@ In both cases no acknowledged write is lost, the cluster heals without a person,
 exceptions are `may_need_rebuild`, and the one command after a lost quorum.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass, field

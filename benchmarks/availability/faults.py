@@ -1,7 +1,5 @@
 """The faults. At the `yield` of one that kills the primary, that server is down; it returns afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Callable

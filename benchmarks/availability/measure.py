@@ -1,7 +1,5 @@
 """Takes a healthy cluster through one cell, and records what the application and the status show."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Runs cells, with one process for each set-up, and prints their results."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """Build hook of both wheels: compiles the protos into typed Python stubs and adds them to the wheel."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Draws the charts of the benchmarks page from the output of `make benchmarks`: `make charts`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

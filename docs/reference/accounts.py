@@ -1,7 +1,5 @@
 """Writes the privileges of primacy's accounts into the reference page and into every file that grants them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Generates the page on performance, its details and the figures of the README from the output of `make benchmarks`."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

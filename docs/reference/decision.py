@@ -1,7 +1,5 @@
 """Writes the rules of the decision into `docs/reference/roles.md`, so that the page cannot differ from the code."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path

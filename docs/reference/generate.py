@@ -1,7 +1,5 @@
 """Generates the reference pages in this directory from the code: `make docs`."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import json

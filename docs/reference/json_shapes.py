@@ -1,7 +1,5 @@
 """The page about `--output json`, from the types that the commands declare."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Mapping, Sequence
 from types import UnionType

@@ -1,7 +1,5 @@
 """Lists the Markdown pages that people write; `make docs` formats them with mdformat, as `.mdformat.toml` says."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Final

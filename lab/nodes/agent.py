@@ -1,7 +1,5 @@
 """The agent of a database host as a real process. It needs root, or the capabilities of its unit."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import getpass

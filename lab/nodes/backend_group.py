@@ -1,7 +1,5 @@
 """A group of real consensus processes on a shared backend, each with its own stretch of network to one server."""
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from collections.abc import AsyncIterator, Mapping, Sequence

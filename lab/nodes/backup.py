@@ -1,7 +1,5 @@
 """The backup of a node of a `Suite`, and its restore, by the documented commands."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

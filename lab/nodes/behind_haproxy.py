@@ -1,7 +1,5 @@
 """An application behind a real HAProxy, with the configuration that `primacy router haproxy` prints."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

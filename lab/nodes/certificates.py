@@ -1,7 +1,5 @@
 """An authority for one test, and certificates that are right, expired, or somebody else's."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Mapping
 from datetime import timedelta

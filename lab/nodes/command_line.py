@@ -1,7 +1,5 @@
 """`primacy` as people run it: a process with an exit code and two outputs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

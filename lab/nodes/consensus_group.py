@@ -1,7 +1,5 @@
 """A group of real consensus processes on loopback, with a stretch of network between each two of them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@ A request is a JSON object with four open files: standard input, output and erro
 to the pipe, and later the exit code, 4 bytes each.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import importlib

@@ -4,8 +4,6 @@ A server imports the modules once and forks each of them (`fork_server.py`). The
 ports, files and a death of their own.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """An operator at the command line of a suite."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path

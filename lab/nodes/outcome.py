@@ -1,7 +1,5 @@
 """What must be true after a failover, read from the servers, the application and every node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

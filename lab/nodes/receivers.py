@@ -1,7 +1,5 @@
 """Receivers for what the services send: traces and metrics over OTLP, messages over HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Items of the registry as `WatchRegistry` sends them, made of values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """The services of a node with a fleet that exists as messages only, for tests of what their clients show."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterable

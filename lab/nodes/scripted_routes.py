@@ -1,7 +1,5 @@
 """A scripted node with one cluster on loopback, whose leader, primary and reachable servers a test decides."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from datetime import timedelta

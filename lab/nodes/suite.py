@@ -5,8 +5,6 @@ async with Suite(fleet, directory, nodes=3) as suite:
     suite.node(1).kill()
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Applications that insert rows and record which were acknowledged, and their HAProxy."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 import threading

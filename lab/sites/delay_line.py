@@ -4,8 +4,6 @@ Many kernels of containers and virtual machines lack netem. This is a process of
 benchmark add nothing to the delay.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

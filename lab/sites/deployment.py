@@ -1,7 +1,5 @@
 """Installs servers, nodes, proxies and applications in three sites, through primacy's public interfaces only."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """The disk of a database server: ext4 on a loop device, which can freeze, fill up and lose power."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

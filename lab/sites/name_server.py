@@ -1,7 +1,5 @@
 """The name server of the installed world, and the files with which a Debian host uses it."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import socket

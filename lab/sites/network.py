@@ -4,8 +4,6 @@ The namespaces have no names and no link to the machine's own network. Several l
 addresses, and the kernel removes everything when the processes end.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

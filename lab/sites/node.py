@@ -1,7 +1,5 @@
 """A node of primacy with the settings of `docs/how-to/install.md`: its own host, TLS, and a user that is not root."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

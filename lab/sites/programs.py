@@ -1,7 +1,5 @@
 """System programs that a minimal machine lacks; they come from PATH or else from the lab's cache."""
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A database server on its own host and disk, and the SQL with which a DBA administers it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -1,7 +1,5 @@
 """A client that knows only a virtual IP."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

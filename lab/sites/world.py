@@ -19,8 +19,6 @@ there by `init`, `join`, `router join`, `agent join`, and the account script of 
 A `World` has all methods of `Sites`. `world.copy_logs("example")` keeps the logs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import json

@@ -1,7 +1,5 @@
 """`python -m services.agent`: reads `agent.toml`, and serves until a signal ends it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Reports on the servers to the nodes, and admits the requests of the newest leader."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Runs the three programs of MariaDB that a copy needs. Methods block, and raise `Refused` or `OSError`."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

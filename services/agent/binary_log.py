@@ -4,8 +4,6 @@ A server writes a transaction to its binary log before it acknowledges the commi
 end of a file was never acknowledged, and the server's own crash recovery rolls it back. Events are not decompressed.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import struct

@@ -1,7 +1,5 @@
 """Passes the orders of a copy to its worker process, and checks between copies that one would work."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

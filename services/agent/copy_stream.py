@@ -7,8 +7,6 @@ The stream consists of frames with a length. An empty one states that the backup
 accept a stream that ends between two files.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import secrets

@@ -5,8 +5,6 @@ a `CopyOrder` from each line of its input, and responds with an `AgentResult`, b
 also by the death of the agent, it kills its program and deletes an unfinished copy.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import resource

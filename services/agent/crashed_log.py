@@ -5,8 +5,6 @@ to the server's files is one `ftruncate`, after the tail is on disk elsewhere. S
 either whole or cut, and both are consistent.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

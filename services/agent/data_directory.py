@@ -10,8 +10,6 @@ The directory may be a mount point, so the copy is staged inside it, in `.primac
 5. The link is removed. Until then, each start resumes at step 4.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

@@ -1,7 +1,5 @@
 """The error of the agent's actions."""
 
-from __future__ import annotations
-
 
 class Refused(Exception):
     """An action was not carried out; the text is the reason, for the record of a recovery."""

@@ -7,8 +7,6 @@ A normal shutdown acknowledges the commits that wait for a replica. So the clien
 which matters if there was no switchover.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -4,8 +4,6 @@ systemd runs it as root, as an `ExecStartPre` of the server: see `option_file.py
 of this host instead; the removal of the package runs that.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import subprocess

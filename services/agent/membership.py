@@ -9,8 +9,6 @@ the revoked keys. These may be outdated, so it also compares what the nodes in t
 4. The agent refuses db-a, obeys the leader, and stores its list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final

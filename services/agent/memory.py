@@ -1,7 +1,5 @@
 """What the agent keeps through its own restart."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

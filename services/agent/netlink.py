@@ -1,7 +1,5 @@
 """Synchronous requests to the kernel. pyroute2's sockets need an event loop, and a millisecond for each message."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -4,8 +4,6 @@ A gRPC client cannot see the certificate of its server. So the agent first makes
 lets gRPC accept only the certificate that it has seen there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Keeps a stream to each node of the present group, and passes on only the messages of the nodes that are obeyed."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -10,8 +10,6 @@ A server reads its option files only at a start, so the delay has no effect. The
 one with which the running server has started.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

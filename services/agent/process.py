@@ -4,8 +4,6 @@ After a fatal signal the kernel first writes the core dump and frees the memory,
 later for 6.5 GB. The pidfd of the process is as late. The state of its threads shows the signal within a millisecond.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select

@@ -4,8 +4,6 @@ The agent has no account on its server, and must not take the word of the node t
 MariaDB exports its global variables for plugins, also in stripped builds, so the program names the address.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

@@ -3,8 +3,6 @@
 The replica's applier keeps the GTIDs, works with `super_read_only`, and was ten times as fast as `mysqlbinlog | mysql`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import logging

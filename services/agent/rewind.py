@@ -4,8 +4,6 @@ systemd runs it as the `ExecStartPre` of the server. It uses only the agent's fi
 happens, it ends within a limit, and the server starts. See `docs/how-to/agent.md#the-rewind`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import struct

@@ -1,7 +1,5 @@
 """One database server of this host: watches its process and its disks, and carries out the actions on it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

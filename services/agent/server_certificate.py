@@ -4,8 +4,6 @@ Root creates it before a start of the server, next to primacy's option file. Nei
 or chooses the path.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

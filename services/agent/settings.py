@@ -1,7 +1,5 @@
 """The agent's file. It does not use the settings of the nodes, whose library takes a quarter of the agent's memory."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from ipaddress import ip_address
 from pathlib import Path

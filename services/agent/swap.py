@@ -3,8 +3,6 @@
 systemd runs it as an `ExecStartPre` of the server. It does nothing unless a swap is scheduled: see `data_directory.py`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Gives a process the permissions of a server's user, who controls the paths of that server's files."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Adds and removes the virtual IP of a cluster, and announces it to the neighbours."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The use cases: passes events from discovery to the analyst, and serves findings to clients."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """Connects the parts of analysis to each other and to its ports."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 `grpc_client.resubscribe` reopens a stream that breaks.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from contextlib import aclosing
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Converts findings and topology events to and from proto messages. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Prometheus gauges of analysis, computed at each scrape."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

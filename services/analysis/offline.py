@@ -17,8 +17,6 @@ Exit codes: 0 the file was analysed, with or without findings; 2 invalid argumen
 names the field, and standard output is empty.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

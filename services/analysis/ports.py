@@ -1,7 +1,5 @@
 """The interfaces that the use cases need. A stream that breaks or times out raises `DependencyUnavailable`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from typing import Protocol
 

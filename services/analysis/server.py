@@ -1,7 +1,5 @@
 """The gRPC servicer: parses requests, calls the app and encodes responses."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any, Final

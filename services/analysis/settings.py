@@ -1,7 +1,5 @@
 """Settings of the analysis service."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from pydantic_settings import SettingsConfigDict

@@ -1,7 +1,5 @@
 """Stores the changelog of findings with SQLAlchemy Core. Blocking: use `ChangelogStore` from one thread."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from pathlib import Path

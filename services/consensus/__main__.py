@@ -1,7 +1,5 @@
 """`python -m services.consensus`: runs one member of the group."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 Everything here runs in the event loop's thread.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ For each entry: get its command (a leader still has it in memory, a follower rea
 changed rows for the store, and complete the pending proposal. This is the hot path; nothing else is done per entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Connects everything above the loop of a member: the use cases, their servicers, and the background tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

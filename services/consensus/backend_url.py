@@ -1,7 +1,5 @@
 """The setting `shared_backend`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final, Self
 from urllib.parse import parse_qsl, unquote, urlsplit

@@ -4,8 +4,6 @@ Each kind of work has its own task, so that one that waits for a commit does not
 that another member has become leader or that the next round succeeds, so it is never an error here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

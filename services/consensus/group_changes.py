@@ -4,8 +4,6 @@ Every change is idempotent: if the group is already in the requested state, its 
 Temporary obstacles, such as a new leader or another uncommitted change, are waited out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

@@ -3,8 +3,6 @@
 A member leads for the recovery service on its node, so it also tracks whether that service is able to work.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from dataclasses import dataclass

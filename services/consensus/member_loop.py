@@ -5,8 +5,6 @@ carries it out in order. An iteration never awaits. Under load, the work of seve
 and one message per peer, because the writer thread and the streams take everything that was queued in the meantime.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -3,8 +3,6 @@
 `MemberLoop` processes the requests; their interface is here, and outcomes become results and errors.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 

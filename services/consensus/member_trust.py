@@ -4,8 +4,6 @@ A member that was down may have missed a revocation. So the API accepts only thi
 that a leader had committed. The port for members cannot wait for that, because the entries arrive through it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@ The core only outputs changes; this module keeps the current values. A signal on
 changed since they last checked, not how often.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -3,8 +3,6 @@
 Durations are measured per batch, never per command: one measurement costs 7 µs, as much as a command under load.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

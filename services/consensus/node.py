@@ -1,7 +1,5 @@
 """A member on its real adapters: store, core, state machine, loop, peer connections and both servers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

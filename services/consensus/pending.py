@@ -5,8 +5,6 @@ member one message and one transaction, whether it has one command or many, so s
 long. Each caller is notified exactly once, at the latest by `give_up`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

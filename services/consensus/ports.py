@@ -1,7 +1,5 @@
 """Interfaces of the app to store and network, and their errors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol

@@ -18,8 +18,6 @@ cannot be reached, 78 the store or the target must not be used (another process 
 `--output json`, standard output is one JSON object; errors are one line on standard error.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

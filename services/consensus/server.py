@@ -1,7 +1,5 @@
 """The public API: its services, the gRPC status of each domain error, the listener, and its health."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Settings of consensus: `PRIMACY_CONSENSUS_…`."""
 
-from __future__ import annotations
-
 import uuid
 from datetime import timedelta
 from pathlib import Path

@@ -3,8 +3,6 @@
 A snapshot is installed by swapping the state when the new one is durable (N2-N6).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

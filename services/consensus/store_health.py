@@ -5,8 +5,6 @@ reported by the writer. To leave these three states, a write must finish, follow
 take at most 100 ms each.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

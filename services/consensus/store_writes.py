@@ -7,8 +7,6 @@ changes are applied again from the log, which takes a fraction of the delay.
 Messages that depend on a batch wait until it is durable (C1).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

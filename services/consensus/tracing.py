@@ -19,8 +19,6 @@ An entry is [index, term, hash of kind and data]; a configuration [index, previo
 being the one at or before the mark; a mark [index, term].
 """
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Entry point of `primacy`: runs one command. Every failure is one line and an exit code, never a traceback."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

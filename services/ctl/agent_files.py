@@ -3,8 +3,6 @@
 The functions raise `CtlError`, `OSError`, or `ValueError` for a damaged file.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

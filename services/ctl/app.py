@@ -7,8 +7,6 @@ options are in `arguments.py` and `session.py`, the output is in `views/`. Then 
 Imports take most of the time of a command that reads. So commands and views import lazily what not every run needs.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

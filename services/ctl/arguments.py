@@ -1,7 +1,5 @@
 """Common arguments and options, and their validation."""
 
-from __future__ import annotations
-
 import enum
 import sys
 import uuid

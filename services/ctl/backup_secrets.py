@@ -3,8 +3,6 @@
 Every other file counts as secret. Beside the password files, a hook's script or an editor's copy may have one too.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Words a failed call as an error for the user."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import Final

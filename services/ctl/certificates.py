@@ -1,7 +1,5 @@
 """A private certificate authority as PEM files in a directory."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ A stream continues on the next node when its node stops responding or is cut off
 environment, or on a node from its file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import socket

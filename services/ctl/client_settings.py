@@ -4,8 +4,6 @@ Importing pydantic takes almost as long as a whole command, and every installed 
 first checked here. `CtlSettings` is only asked about those that fail: it names the mistakes, or accepts them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path

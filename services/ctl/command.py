@@ -79,10 +79,10 @@ def command(
     """
 
     def turned(function: Callable[..., Any]) -> Callable[..., None]:
-        own = dict(inspect.signature(function, eval_str=True).parameters)
+        own = dict(inspect.signature(function).parameters)
         groups = {parameter.name: parameter.annotation for parameter in own.values() if _is_group(parameter.annotation)}
         declared_shape = next((argument for group in groups.values() for argument in get_args(group)), None)
-        options = {name: inspect.signature(group.of, eval_str=True).parameters for name, group in groups.items()}
+        options = {name: inspect.signature(group.of).parameters for name, group in groups.items()}
         parameters: dict[str, inspect.Parameter] = {}
         for own_name, parameter in own.items():
             if own_name in groups:
@@ -129,11 +129,9 @@ def with_parameters_of(declared: Callable[..., None], function: Callable[..., An
     Its own groups of options follow; all other parameters reach it by name.
     """
     groups = [
-        parameter
-        for parameter in inspect.signature(function, eval_str=True).parameters.values()
-        if _is_group(parameter.annotation)
+        parameter for parameter in inspect.signature(function).parameters.values() if _is_group(parameter.annotation)
     ]
-    own = inspect.signature(declared, eval_str=True).parameters.values()
+    own = inspect.signature(declared).parameters.values()
     functools.update_wrapper(function, declared)
     signature = inspect.Signature([parameter.replace(kind=parameter.KEYWORD_ONLY) for parameter in (*own, *groups)])
     setattr(function, "__signature__", signature)  # noqa: B010  Functions are not declared to have it.

@@ -1,7 +1,5 @@
 """Completes the names of clusters and servers in a shell."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import io

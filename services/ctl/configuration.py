@@ -1,7 +1,5 @@
 """The settings of a whole node: their mistakes, their values and where each comes from."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Shows the plan of a request at a terminal, asks if it gives up data, and binds the request to that plan."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

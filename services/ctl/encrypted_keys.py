@@ -4,8 +4,6 @@ A file is a salt, a nonce, and the content under AES-256-GCM with a key from scr
 standard format, but `cryptography` derives its key with 2,048 rounds of PBKDF2, which does not slow guessing down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Redeems a token at the gateway of a node. The secret is sent only to a server that the token's pin authenticates."""
 
-from __future__ import annotations
-
 import ssl
 import sys
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Errors for the user: one line, and an exit code for scripts."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Containers check each service every few seconds, so this module imports neither typer nor the stubs of the services.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -4,8 +4,6 @@
 cannot log in before these accounts exist.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

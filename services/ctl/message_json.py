@@ -4,8 +4,6 @@ That function examines the type of each field for each value, which takes second
 message is examined once. Rare types are left to protobuf.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Callable
 from functools import cache, partial

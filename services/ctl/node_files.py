@@ -5,8 +5,6 @@ replaced atomically. `primacy.toml` is first written as `primacy.toml.new`, and 
 or the member was added: the services do not start without it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -1,7 +1,5 @@
 """The nodes that a command contacts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

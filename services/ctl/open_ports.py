@@ -1,7 +1,5 @@
 """Finds a closed port before `primacy init` or `primacy join` depends on it. The functions raise `CtlError`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ The result is safe beside a running orchestrator: the node only advises, and wha
 key-value stores, call detection hooks) is written as a comment.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

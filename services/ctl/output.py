@@ -3,8 +3,6 @@
 JSON is protobuf's, with the field names of the protos, one object per line.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import enum

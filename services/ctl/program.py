@@ -1,7 +1,5 @@
 """Runs programs of the services that work offline."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Mapping, Sequence

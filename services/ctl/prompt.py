@@ -1,7 +1,5 @@
 """Questions to a person at a terminal."""
 
-from __future__ import annotations
-
 import signal
 import sys
 

@@ -1,7 +1,5 @@
 """Prints styled lines."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Settings of the command line."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pydantic import Field, SecretStr, field_validator

@@ -4,8 +4,6 @@ A suggestion may be run without a thought, so a guess never leads to a change: `
 `server purge-logs`, nor `stop` the stop of a replica.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from difflib import SequenceMatcher, get_close_matches

@@ -1,7 +1,5 @@
 """The units of this host."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

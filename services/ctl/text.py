@@ -1,7 +1,5 @@
 """Styled text as values, created by the views and printed by the renderer; common formats, and trees."""
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

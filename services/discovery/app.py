@@ -5,8 +5,6 @@ this module contains the methods for clients. Everything runs in the event loop;
 store use threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import uuid

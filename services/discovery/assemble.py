@@ -1,7 +1,5 @@
 """Connects the parts of discovery to each other and to its ports."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine

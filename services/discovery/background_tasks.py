@@ -1,7 +1,5 @@
 """Work that must not delay or stop a probe: name lookups, write probes and classification queries."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable

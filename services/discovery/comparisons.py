@@ -1,7 +1,5 @@
 """Schedules the comparisons of replicas with their primary; `core/detectors/shortfalls.py` has the rules."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

@@ -5,8 +5,6 @@ primaries, then other replicas. A burst on a more important instance preempts on
 returns to the queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

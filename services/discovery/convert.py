@@ -1,7 +1,5 @@
 """Converts requests, responses and stored states of discovery to and from values. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from typing import Final

@@ -5,8 +5,6 @@ positions have changed, the cached form is sent with a `ReadingUpdate`, which ta
 combined as length-delimited fields, see "Encoding" in the Protocol Buffers Documentation.)
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace

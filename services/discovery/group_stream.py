@@ -1,7 +1,5 @@
 """Follows the streams of the consensus service of this node: the registry, the primary directory and the journal."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Reads the variables and accounts of all servers of a cluster, for a few clusters at a time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

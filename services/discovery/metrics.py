@@ -1,7 +1,5 @@
 """Metrics of discovery, computed at each scrape from the current topology and the state of the prober."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Database servers on the host of this node, which the kernel identifies by their processes."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

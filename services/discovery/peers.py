@@ -8,8 +8,6 @@ through a source that is now dead. Without the help of peers, this node would mi
 with the most transactions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

@@ -8,8 +8,6 @@ A sign of a failure needs several iterations of the event loop to reach analysis
 While the loop runs late, fewer routine probes run at a time; full probes and turns of calm clusters are put off.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

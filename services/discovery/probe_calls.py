@@ -1,7 +1,5 @@
 """Runs probes, reports a slow one before it ends, and remembers how the last one of each server ended."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

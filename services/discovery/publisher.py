@@ -1,7 +1,5 @@
 """Sends changes of the topology to the store and to watching clients, immediately or in batches."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterable, Sequence

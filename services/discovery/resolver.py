@@ -5,8 +5,6 @@ its result is ignored after a deadline. The number of concurrent calls is the nu
 their own threads, which a hanging call here does not block.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

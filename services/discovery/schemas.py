@@ -1,7 +1,5 @@
 """Reads and compares the schemas of one cluster; `core/detectors/schema_differences.py` has the rules."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace

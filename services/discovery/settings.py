@@ -1,7 +1,5 @@
 """Settings of discovery."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

@@ -4,8 +4,6 @@ One thread writes from a queue with at most one state per instance, so a slow or
 fills the memory. A failed write is retried; until it succeeds, `healthy` is false.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

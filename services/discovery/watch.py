@@ -10,8 +10,6 @@ responses become readings, with the times at which they arrived:
 - cluster by cluster in turn, for the streams.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """`python -m services.gateway`: reads the settings, connects to the services of this node and serves until SIGTERM."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

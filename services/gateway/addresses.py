@@ -3,8 +3,6 @@
 A lookup of its own would not do: until it expires, its result may be the address of another server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from services.gateway.directory import PublishedPrimary

@@ -1,7 +1,5 @@
 """The ASGI application: checks the origin and the caller of a request, then passes it to its handler."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

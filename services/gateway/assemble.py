@@ -1,7 +1,5 @@
 """Connects the gateway's routing to its ports. `__main__` adds the HTTP server, and what only relays calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager

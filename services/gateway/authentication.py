@@ -14,8 +14,6 @@ A page could also make its own host name resolve to the gateway's address ("DNS 
 site. With TLS the certificate prevents this; without, the host name must be known.
 """
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 import logging

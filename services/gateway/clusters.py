@@ -4,8 +4,6 @@ While this node has a leader, the directory decides. Without one, the other node
 replicas are probed. See `docs/reference/routing.md#routing-without-a-leader`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -1,7 +1,5 @@
 """Keeps published primaries, failovers, policies and the leader in memory, as last reported by this node."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

@@ -3,8 +3,6 @@
 The gateway does this because it has the only port that accepts a client without a certificate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import tomllib

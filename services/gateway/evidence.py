@@ -3,8 +3,6 @@
 See `docs/reference/routing.md#routing-without-a-leader`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """HTTP requests and responses as values, for handlers that do not stream."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Coroutine, Mapping

@@ -1,7 +1,5 @@
 """Stores the routers that follow this gateway in the group, so that no restart of the nodes hides their silence."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final, NoReturn

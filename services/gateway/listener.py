@@ -1,7 +1,5 @@
 """The HTTP listener: uvicorn in the event loop of the service; it provides the address and certificate of clients."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Combines the metrics of all services of this node, so that Prometheus needs only one target per node."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Describes all methods in an OpenAPI document, from the descriptors and the comments of the contracts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final

@@ -3,8 +3,6 @@
 See `docs/reference/routing.md#routing-without-a-leader`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from datetime import timedelta

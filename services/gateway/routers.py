@@ -12,8 +12,6 @@ The group stores each router with its last routes (see `known_routers.py`), so a
 silent since before its start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -3,8 +3,6 @@
 `docs/reference/http.md#load-balancers` describes both.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping, Sequence

@@ -7,8 +7,6 @@ services are passed on unchanged, and decoded only for clients that want JSON. S
 binary frames, which suits libraries; a request with plain JSON gets a line of JSON for each message instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

@@ -1,7 +1,5 @@
 """Settings of the gateway."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Limits how many wrong tokens one host can try. Tokens cannot be guessed; each attempt costs work and a log line."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.shared.runtime.clock import monotonic_s

@@ -1,7 +1,5 @@
 """`python -m services.recovery`: reads the settings, creates the adapters, and serves until SIGTERM."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

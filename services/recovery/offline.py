@@ -20,8 +20,6 @@ Exit codes: 0 planned; 1 the recovery is not possible, and the plan has the reas
 valid: standard error names the field, and standard output is empty; 3 the instance is not in the file.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

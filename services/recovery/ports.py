@@ -1,7 +1,5 @@
 """Interfaces of the application to the outside, as protocols. Adapters translate every error into a domain error."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Settings of recovery, with units, defaults and reasons."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, ClassVar, Self

@@ -4,8 +4,6 @@ During an upgrade, a node of the previous release may become leader at any time.
 written only after the group has raised its version, because the group refuses such nodes from then on.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final
 

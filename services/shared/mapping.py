@@ -18,8 +18,6 @@ code.
 Enum values of a later version become the default of the field: `UNKNOWN`, or None. In tuples, they are left out.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import types

@@ -1,7 +1,5 @@
 """Parts of sentences that all services and the command line use. Pure."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -4,8 +4,6 @@ The other tests on real servers may assume MySQL 8.0. `docs/reference/mysql-57.m
 both together.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

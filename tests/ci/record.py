@@ -1,7 +1,5 @@
 """The record of which checks of a release have passed on which commit, and a pytest plugin that resumes from it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -3,8 +3,6 @@
 A stage is a target of the Makefile, or a server version for `make test-versions`. Ends with 1 unless all have passed.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

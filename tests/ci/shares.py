@@ -3,8 +3,6 @@
 The share of a test follows from its name, so that a new test moves no other.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from dataclasses import dataclass

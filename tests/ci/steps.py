@@ -4,8 +4,6 @@ The steps are read from recovery's log, in the process of a test and in the node
 calls the executor itself names its steps: `@pytest.mark.core(StepKind.SUSPEND)`.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """What the contract tests talk to: a whole suite of three nodes that watches a primary and two replicas."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass

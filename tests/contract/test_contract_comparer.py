@@ -1,7 +1,5 @@
 """The simulator's comparison of tables has the outcomes of the real one."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """What the Compose files promise to staging environments."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

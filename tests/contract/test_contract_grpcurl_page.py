@@ -4,8 +4,6 @@ A `json` or `text` block is an excerpt of the output of the `sh` block before it
 for the one in the real output from there on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """What the Helm chart creates, as the real Helm renders it. `make test-helm` runs it on Kubernetes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Messages go through Apprise and a proxy to stand-ins that apply the documented rules of PagerDuty and Opsgenie."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

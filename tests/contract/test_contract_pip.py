@@ -1,7 +1,5 @@
 """`pip install .` in a clean environment leads to a node that works, outside the repository."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

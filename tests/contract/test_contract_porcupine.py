@@ -1,7 +1,5 @@
 """Porcupine accepts and rejects the histories that the soak test relies on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

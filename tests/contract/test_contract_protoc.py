@@ -1,7 +1,5 @@
 """Generates stubs with plain protoc, by the commands of docs/how-to/clients.md, and compiles a program on them."""
 
-from __future__ import annotations
-
 import asyncio
 import platform
 import re

@@ -1,7 +1,5 @@
 """The checksums and the bill of materials of a release."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

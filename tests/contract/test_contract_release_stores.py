@@ -1,7 +1,5 @@
 """This version reads the stores of every release. Never regenerate the stores of a published one to make this pass."""
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import json

@@ -3,8 +3,6 @@
 A history runs on the model first. Real servers must then reach the model's state after each of its actions.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace

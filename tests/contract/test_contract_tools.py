@@ -1,7 +1,5 @@
 """The services through generic clients, and what another Unix user of a node's host may do: read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from dataclasses import asdict

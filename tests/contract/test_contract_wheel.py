@@ -1,7 +1,5 @@
 """The built wheels: that of the client is all that an application needs; that of the product works as declared."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The command line tools other people call our services with, behind one face."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

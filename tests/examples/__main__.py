@@ -4,8 +4,6 @@ The node that the programs call first is frozen, then the primary is killed. Eac
 then the new one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

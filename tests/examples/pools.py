@@ -1,7 +1,5 @@
 """Runs the Go connector, and HikariCP behind HAProxy, through real switchovers; `make pools` builds them first."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

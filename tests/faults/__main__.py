@@ -5,8 +5,6 @@
 side, and checks them for linearizability. Ends with 1 if anything is wrong.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """Runs rounds one after another on the same cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

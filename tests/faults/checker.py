@@ -1,7 +1,5 @@
 """Collects primacy's claims and the evidence for or against them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

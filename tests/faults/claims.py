@@ -1,7 +1,5 @@
 """Compares primacy's claims with what applications saw and what the tables contain. Pure."""
 
-from __future__ import annotations
-
 import enum
 import math
 from collections import Counter

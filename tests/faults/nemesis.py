@@ -1,7 +1,5 @@
 """Injects faults. They stay in force until the exit stack of the round ends them, the latest first."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """The result of a round, and the summary of many."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field

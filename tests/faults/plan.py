@@ -1,7 +1,5 @@
 """What a seed stands for: a cluster, a policy and faults. Pure."""
 
-from __future__ import annotations
-
 import enum
 import itertools
 import random

@@ -4,8 +4,6 @@ Each write is a compare-and-set with a new value, so the values form one chain. 
 an unconditional write could hide the loss.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

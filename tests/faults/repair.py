@@ -1,7 +1,5 @@
 """The operator between two rounds: runs the remedies that primacy prints, then restores what is still broken."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 

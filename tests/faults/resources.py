@@ -1,7 +1,5 @@
 """The memory, threads and file descriptors of the services over time."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ Each database host gets a node and an agent from the first package, by the comma
 power cut and a reboot, they are upgraded to the second package by those of nodes.md, with a failover halfway.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 The inventory is the example of the role. Ansible enters the systems with `nsenter` in place of SSH.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

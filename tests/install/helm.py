@@ -3,8 +3,6 @@
 The MySQL servers are outside the cluster. An application writes through the Service of the primary all the time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The MySQL servers outside Kubernetes that exist before the Helm chart is installed."""
 
-from __future__ import annotations
-
 import contextlib
 from datetime import timedelta
 from pathlib import Path

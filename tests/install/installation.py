@@ -3,8 +3,6 @@
 The reader types each command at a terminal, fills in the tokens, and presses Enter when `init` or `join` asks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

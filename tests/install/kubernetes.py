@@ -4,8 +4,6 @@ Each host has its own namespaces for network, mounts and processes, and a cgroup
 the machine, and its processes end with this one. Needs root, and containerd, runc and iptables, which Docker brings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Debian systems that boot systemd in a container of systemd-nspawn. Needs root and debootstrap."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -5,8 +5,6 @@ with the usual mistakes on the way. After a power cut, a blank server is added b
 only an agent, which is upgraded to the second package.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

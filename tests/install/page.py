@@ -4,8 +4,6 @@ A comment before a code block says where it runs: `<!-- run on: db-a db-b -->`. 
 only verify the result. `pair/db1` means that host only in the layout `pair`; see `installation.py`.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path

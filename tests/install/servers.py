@@ -1,7 +1,5 @@
 """The database servers that exist before primacy is installed: the vendors' defaults, and what replication needs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass

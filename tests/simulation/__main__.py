@@ -1,7 +1,5 @@
 """`make simulate`: plays the scenarios of many seeds, or replays one."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import multiprocessing

@@ -1,7 +1,5 @@
 """The agent of a database host. It speaks the real protocol to recovery; its process, port and log are the model's."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress

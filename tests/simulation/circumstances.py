@@ -5,8 +5,6 @@ guard, proof, fence or gate exists, and states no expectation: the checker judge
 a family take turns among its entries, and draw the times and everything that an entry leaves open.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Applications, and the router through which they find the primary."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The truth about a cluster, which primacy can only infer: its members, its rightful primary, and its ledger."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """Reads commands with the parser of the real command line."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass

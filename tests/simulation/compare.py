@@ -4,8 +4,6 @@ This tree chooses the scenarios: its transcripts, and those that it draws for th
 checkout of its own, with its own simulator, so a change of the model or of the operator shows as a difference too.
 """
 
-from __future__ import annotations
-
 import argparse
 import difflib
 import gc

@@ -1,7 +1,5 @@
 """Recovery's comparison of tables, on the model. Its rows are in two tables, each of which takes one step."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final

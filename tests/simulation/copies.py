@@ -1,7 +1,5 @@
 """Physical copies of a server: MySQL's clone, and the rebuild hook with which MariaDB is copied."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final, Protocol
 

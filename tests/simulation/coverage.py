@@ -1,7 +1,5 @@
 """Counts which parts of the product's decisions the rounds have reached, so that a clean run can be judged."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Recovery's own executor, with sessions on the model and threads of the simulator."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Installs a scenario: its servers, agents, nodes, routers and applications in three sites."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

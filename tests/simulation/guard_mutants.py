@@ -4,8 +4,6 @@ A clause is a condition, or an operand of `and` or `or`. Conditions are replaced
 out. The mutants are derived from the source, so a new clause needs a test, too.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import os

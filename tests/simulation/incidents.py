@@ -1,7 +1,5 @@
 """What happens to a cluster in an ordinary month: common failures, and the routine work of a DBA. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.faults.plan import Action, Fault

@@ -3,8 +3,6 @@
 Crashes within a write, snapshots and changes of the membership are left to `tests/consensus/raft_simulation`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial

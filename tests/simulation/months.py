@@ -1,7 +1,5 @@
 """The course of an ordinary month: after each incident, the cluster becomes whole and healthy without a person."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ replayed. A mutant that differs in no round lacks its circumstances; one that di
 or the checker is blind.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import itertools

@@ -4,8 +4,7 @@ A round in which a mutant never computes anything else than the original is the 
 campaign without faults shows, for all mutants at once, which seeds are worth a replay.
 """
 
-from __future__ import annotations
-
+import annotationlib
 import ast
 import builtins
 import enum
@@ -192,7 +191,7 @@ def _is_pure(function: Any, mutant: Mutant) -> bool:
     """Return whether a function is one of a core that changes neither its object nor its arguments."""
     owner = pkgutil.resolve_name(mutant.function.rpartition(".")[0]) if "." in function.__qualname__ else None
     is_frozen = owner is None or getattr(getattr(owner, "__dataclass_params__", None), "frozen", False)
-    types = {name: str(kind) for name, kind in function.__annotations__.items()}
+    types = annotationlib.get_annotations(function, format=annotationlib.Format.STRING)
     has_result = not types.pop("return", "None").startswith(("None", "Procedure"))
     return ".core." in function.__module__ and is_frozen and has_result and set(_MUTABLE).isdisjoint(types.values())
 

@@ -1,7 +1,5 @@
 """The faults of a round. The method for an action has its name: it begins the fault, awaits `held`, and ends it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

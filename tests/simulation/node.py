@@ -1,7 +1,5 @@
 """A node of primacy: its five services, each assembled by the product's `assemble` in a process of its own."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The operator after the faults, who does only what primacy advises. Reading that advice excuses nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The course of a round: the faults, primacy's own repairs, an operator who follows advice, and a last failure."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

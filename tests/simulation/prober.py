@@ -1,7 +1,5 @@
 """Discovery's `Prober` for the model. It asks for the same results as `probe/session.py`, and parses them alike."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Mapping, Sequence

@@ -4,8 +4,6 @@ Stubs, serialization, servicers and the interceptors for errors and forwarding a
 of calls are not simulated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import random

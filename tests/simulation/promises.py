@@ -1,7 +1,5 @@
 """Tests the promise of a healthy verdict: any one server may be killed, with any replica ahead of the others."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import ExitStack

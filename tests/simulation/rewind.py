@@ -1,7 +1,5 @@
 """The files of a crashed server for the real `Rewind` of an agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final

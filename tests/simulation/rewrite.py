@@ -1,7 +1,5 @@
 """`make transcripts`: plays transcripts and rewrites their expected output, or makes one of a failed seed."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import multiprocessing

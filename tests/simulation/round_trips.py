@@ -5,8 +5,6 @@ by the time of one round trip, is then the length of the longest chain on those 
 primary's process to the first write that an application behind a router gets acknowledged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Collection

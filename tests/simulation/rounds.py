@@ -1,7 +1,5 @@
 """Plays one scenario, and returns its outcome."""
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import traceback

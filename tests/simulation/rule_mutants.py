@@ -1,7 +1,5 @@
 """Removes each condition of each row of the decision once, and checks that a test fails: part of `make mutants`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import defaultdict

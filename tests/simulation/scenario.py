@@ -7,8 +7,6 @@ of them meet often (Groce et al., "Swarm Testing", 2012). Circumstances that nee
 too rare even so, so the seeds take turns among the `Family`s. Some of these are tables in `circumstances.py`.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import random

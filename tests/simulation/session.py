@@ -1,7 +1,5 @@
 """Recovery's session port on the model: what each reading shows, and how an operation reaches a server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence, Set
 from contextvars import ContextVar

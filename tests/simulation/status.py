@@ -1,7 +1,5 @@
 """Adds what `primacy status` shows to the timeline of a round."""
 
-from __future__ import annotations
-
 from primacy.recovery.v1 import health_pb2
 
 from tests.simulation.fleet import Fleet

@@ -1,7 +1,5 @@
 """The result of one class of rounds: its claim, the counts behind it, and their floors and ceilings."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

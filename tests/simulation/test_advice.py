@@ -1,7 +1,5 @@
 """Advice stays the same while its cause does, and is about the problem that is named first."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

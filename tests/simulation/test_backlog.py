@@ -1,7 +1,5 @@
 """A failover relaxes the flushing of a candidate with a backlog, and no fault leaves a server relaxed."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable

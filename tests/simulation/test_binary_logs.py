@@ -1,7 +1,5 @@
 """The policy purges binary logs from small disks during faults, and strands no member that it has not given up."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The promotion of a replica whose own replica is the only one that can acknowledge."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

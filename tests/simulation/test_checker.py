@@ -1,7 +1,5 @@
 """The tables and the pure parts of the checker. `make mutants` tests the rest."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A step of a node's wall clock changes no decision and no wait, and the API keeps showing wall-clock times."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

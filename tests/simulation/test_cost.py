@@ -1,7 +1,5 @@
 """Budgets of work, as counts: they do not depend on the load of the machine."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections import Counter

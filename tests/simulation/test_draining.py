@@ -1,7 +1,5 @@
 """The drain of a switchover: applications wait instead of failing, and never for longer than it lasts."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

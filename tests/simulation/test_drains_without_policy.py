@@ -1,7 +1,5 @@
 """The drain of the only replica, if an operator has set up semi-sync and the cluster has no durability policy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """What heals without an operator: the hold beside an unacknowledged surplus, its rebuild, rewinds, stopped replicas."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import ExitStack

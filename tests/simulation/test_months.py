@@ -1,7 +1,5 @@
 """Ordinary months are what the installation page describes, and skipped time disturbs nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

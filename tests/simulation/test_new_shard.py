@@ -1,7 +1,5 @@
 """A branch that an operator detaches and makes writable becomes a cluster, and no advice discards its writes."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

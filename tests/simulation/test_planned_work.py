@@ -1,7 +1,5 @@
 """Drains, rolls, new and retired servers, and drills."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

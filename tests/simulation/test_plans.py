@@ -1,7 +1,5 @@
 """What each kind of plan states, that a request is bound to its plan and to its id, and which actions are offered."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable

@@ -1,7 +1,5 @@
 """Clusters that were once called healthy, and then had no working failover."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """When the requests of operators take effect."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The record and the tables of `docs/reference/roles.md`: scripted rounds, each with rows that it must reach."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from contextlib import ExitStack

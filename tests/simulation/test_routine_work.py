@@ -1,7 +1,5 @@
 """The routine work of a DBA prevents no failover, and primacy does not disturb that work without need."""
 
-from __future__ import annotations
-
 import pytest
 
 from lab.sites import SemiSync

@@ -1,7 +1,5 @@
 """The fixed seeds of the tests. `make simulate` searches with others."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """How long a failover takes on the virtual clock, which does not depend on the load of the machine."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import replace

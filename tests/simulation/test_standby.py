@@ -1,7 +1,5 @@
 """Standby clusters: their shape, a change of region, and the loss of one."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Mapping

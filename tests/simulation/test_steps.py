@@ -1,7 +1,5 @@
 """Rounds that need a particular part of a step: its kills, its fence, or its rescue."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What `primacy status` shows in each situation, and that the action which it recommends is accepted and helps."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import ExitStack

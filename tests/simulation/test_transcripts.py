@@ -1,7 +1,5 @@
 """Each transcript has its expected output, and no violation apart from those that it names as known faults."""
 
-from __future__ import annotations
-
 import asyncio
 import difflib
 from dataclasses import replace

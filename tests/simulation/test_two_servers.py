@@ -1,7 +1,5 @@
 """A strict pair with `--degrade-after`: the length of its pauses, changes of its policy, and the loss of the leader."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Nodes that reach their peers, but not the servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import ExitStack

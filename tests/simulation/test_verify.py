@@ -1,7 +1,5 @@
 """Verifications through changes of the leader and the primary, and by policy."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Rounds in which discovery compares responses as bytes, as it does in a large fleet."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Threads for code that blocks. Each is a task with a stack of its own, so the loop decides when it runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future

@@ -13,8 +13,6 @@
 The output has no times, IDs or numbers, so that only a change of behaviour or of the wording of `status` changes it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import re

@@ -1,7 +1,5 @@
 """The host of an operator, which runs the real `primacy` commands against the simulated nodes, and sends requests."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import shlex

@@ -1,7 +1,5 @@
 """What a client does with advice: it finds the requests, and makes their calls."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf import descriptor_pool, json_format, message_factory

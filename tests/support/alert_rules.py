@@ -1,7 +1,5 @@
 """The alert rules and dashboards, and a real Prometheus and its tool to test them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Counts calls of functions: unlike the time of a piece of work, their number is always the same."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """The network of a company: its own certificate authority, and a forward proxy that leads every name to one port."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A person at the web console of a suite."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Host names that only a part of a test can resolve."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import subprocess

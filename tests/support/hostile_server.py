@@ -1,7 +1,5 @@
 """A server that an intruder would add to a fleet: any account that may replicate can register it at a primary."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import selectors

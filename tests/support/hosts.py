@@ -1,7 +1,5 @@
 """Hosts that are set up with `primacy init` and `primacy join`: two directories and six ports of this machine."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """A small HTTP client for tests."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -1,7 +1,5 @@
 """A process that looks like a server: it has several threads and the index of a binary log, and waits for a port."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

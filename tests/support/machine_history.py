@@ -1,7 +1,5 @@
 """One history that writes every table of the state machine but two, with the longest values there may be."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.consensus.core.state.commands import (

@@ -1,7 +1,5 @@
 """Applies commands to a state machine one after another, and keeps the tables that its changes make."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 

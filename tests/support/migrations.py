@@ -1,7 +1,5 @@
 """Compares the Alembic migrations of a service with the tables from which it creates a new store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import ModuleType
 

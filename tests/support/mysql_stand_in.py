@@ -3,8 +3,6 @@
 For what real servers do not do on demand: refuse one statement, answer too much, never respond.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

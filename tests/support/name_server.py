@@ -1,7 +1,5 @@
 """A name server that fails on request, for a process with a network and mounts of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import os

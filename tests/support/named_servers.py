@@ -3,8 +3,6 @@
 The server `p` has the name `db-p`. Names are in that process's /etc/hosts, and may be changed at any time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import subprocess

@@ -1,7 +1,5 @@
 """Connections that another Unix user makes, as the kernel sees it: a relay whose sockets belong to that user."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

@@ -4,8 +4,6 @@ Support code raises `MissingPrerequisite` where it needs root or a program, so a
 `--no-skips`, which CI uses, every skip is a failure, whatever caused it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Generator
 

@@ -1,7 +1,5 @@
 """A ProxySQL for tests: the program that `PRIMACY_LAB_PROXYSQL` names, or else the stand-in."""
 
-from __future__ import annotations
-
 import os
 import signal
 import tempfile

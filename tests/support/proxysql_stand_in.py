@@ -5,8 +5,6 @@ ProxySQL 2.7. Unlike that, it serves no applications, shuns no server, pings onl
 login, runs all statements of a call, and allows writes to the runtime tables.
 """
 
-from __future__ import annotations
-
 import socket
 import sqlite3
 import threading

@@ -1,7 +1,5 @@
 """Values of the Raft core for tests."""
 
-from __future__ import annotations
-
 from services.consensus.core.raft.model import Configuration, RaftMember, configuration_of
 
 

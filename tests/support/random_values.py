@@ -1,7 +1,5 @@
 """Random values of any type that has typed fields."""
 
-from __future__ import annotations
-
 import enum
 import types
 import typing

@@ -1,7 +1,5 @@
 """Log commands of the registry, as the API makes them of valid requests."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any
 

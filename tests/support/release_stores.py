@@ -3,8 +3,6 @@
 A real node takes a real topology through a switchover and a failover. Its API then says what the stores contain.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gzip

@@ -1,7 +1,5 @@
 """Gives servers of the lab keys of their own. Those of one version otherwise share the keys of their template."""
 
-from __future__ import annotations
-
 import hashlib
 import ssl
 from datetime import UTC, datetime, timedelta

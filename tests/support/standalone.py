@@ -1,7 +1,5 @@
 """One service as a process: its settings, its log, its end, and a channel to it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A system whose clocks move only when a test says so."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ A schema maps paths to descriptions. It has tags, field names, positions, defaul
 A path continues with `.field`, `[]` or `[position]` for items, and `|alternative` for a union or an enum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, get_type_hints
 

@@ -1,7 +1,5 @@
 """Runs the command line as a person at a terminal does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Texts that a server may report, and that quoting, formatting or a terminal could mistake for something else."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """What can be tried with a copy of all files of a node."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import uuid

@@ -1,7 +1,5 @@
 """Rows as a server sends them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from services.shared.mysql.results import Column, LazyRows, Row

@@ -1,7 +1,5 @@
 """The stored types stay compatible with every release. Never regenerate the schema of a published one."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Annotated, Any, get_args

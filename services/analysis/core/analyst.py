@@ -6,8 +6,6 @@ evidence from discovery (if discovery is silent, only the age of the evidence ch
 change; a full re-evaluation would produce the same findings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime

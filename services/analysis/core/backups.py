@@ -4,8 +4,6 @@
 only the duration tells a backup from a forgotten stop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Only instances with replicas have rows, including changes that are not reported.
 no row, and structure warnings are not recorded. A notice that was an alarm adds one row when it ends.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field

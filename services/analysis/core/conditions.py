@@ -4,8 +4,6 @@ A condition is false if a finding contradicts it, and true only if its proof has
 situation that no check describes is never healthy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple

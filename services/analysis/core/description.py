@@ -1,7 +1,5 @@
 """Describes findings in sentences, names what resolves those without a recovery, and sorts them for lists."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -8,8 +8,6 @@ probes on each suspicion; these probes start if the finding lasts longer than th
 also provide evidence, but requires the lease, so a finding only recommends it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

@@ -3,8 +3,6 @@
 See `docs/concepts/failover.md#the-failure-timeout`.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ primary that does not respond is not replaced while a replica receives from it, 
 failover permanently. It is disproved if the process of the source has ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

@@ -6,8 +6,6 @@ A notice concerns any server or a whole cluster: a problem without an automatic 
 writes or time in a failure. Several notices may exist at once, and none of them starts a recovery. Lists contain both.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ restarted IO thread has been without a connection, and when a server could not b
 newest *probe of that server*, not with the current time: without a probe, it is unknown whether anything has changed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Hashable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Votes for other nodes ignore downtimes and filters: these determine whether to a
 observes.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 

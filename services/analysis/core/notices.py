@@ -8,8 +8,6 @@ New readings of a cluster whose conditions are all true nearly always prove what
 positions are compared, and the other checks do not run.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence

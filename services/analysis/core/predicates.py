@@ -1,7 +1,5 @@
 """The conditions of the rules. Each has a description, a test, and a text that shows the observed values."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

@@ -6,8 +6,6 @@ kept as a mark until the other server has reached it, and then the next one. The
 without a new reading, nothing changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

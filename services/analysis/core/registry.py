@@ -4,8 +4,6 @@ Settings from the registry are named `analysis.<name>`. They override the settin
 every node. An invalid value is ignored and reported.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Evaluates how direct replicas replicate from their source, each and in total, based on their last readings."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

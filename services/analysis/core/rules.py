@@ -10,8 +10,6 @@ A rule with a new kind of finding needs:
 - if a recovery exists for it, an entry in `RECOVERABLE` in `services/recovery/core/model/finding.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

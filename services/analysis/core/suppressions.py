@@ -3,8 +3,6 @@
 Whether an actionable finding starts a recovery is decided by the gates of the recovery service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -7,8 +7,6 @@ share a replication group, or are the same server under two endpoints. The clust
 orchestrator.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """gRPC servicer of roles, bearer tokens, certificates and invitations, which are items of the registry."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

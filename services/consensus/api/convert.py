@@ -3,8 +3,6 @@
 Requests are validated here: everything that passes fits into the columns of the store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final

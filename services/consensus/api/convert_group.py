@@ -1,7 +1,5 @@
 """Converts the values of the group, and one member's view of it, to proto messages of `GroupService`. Pure."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace

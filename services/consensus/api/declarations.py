@@ -1,7 +1,5 @@
 """Checks the items of a fleet file by the rules for single items, and commits all of them as one log entry."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """gRPC servicer of the group: converts requests and delegates."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Streams send the complete state first, then the changes, and progress messages when there are none.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence

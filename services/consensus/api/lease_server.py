@@ -1,7 +1,5 @@
 """gRPC servicer of leases: converts requests and delegates."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """gRPC servicer of the directory of primaries, for applications and routers."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Sequence

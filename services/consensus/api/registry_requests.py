@@ -13,8 +13,6 @@ A new kind of item needs:
 - its commands in `services/ctl/commands/registry/`, and their output in `services/ctl/views/registry.py`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The registry can be read once, or as a stream of changes. A write about a server
 service does not know is refused unless it is forced.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """gRPC servicer of the calls that only nodes make: about the directory, the registry, trust and the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 

@@ -12,8 +12,6 @@ The member's own store has only entries that it has read from the backend, and t
 once it is durable there as well. So a backend that has lost acknowledged entries is noticed, even after a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final

@@ -4,8 +4,6 @@ Each log row has the checksum of its entry and the checksum of the entry before 
 entry again, so it notices a backend that has lost entries, or has got different entries in their place.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator
 from typing import Final

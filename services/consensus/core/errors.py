@@ -4,8 +4,6 @@ The state machine returns them as results, the same on every member, and never r
 message names the next step for the operator, if there is one.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """Carries out the exchanges of the core with the backend, and moves snapshots to and from the backend."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

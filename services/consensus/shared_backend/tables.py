@@ -1,7 +1,5 @@
 """The tables of a shared backend. Each statement commits by itself, so a member that is cut off holds no lock."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace

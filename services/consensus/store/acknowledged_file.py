@@ -8,8 +8,6 @@ incarnation was created again.
 Two records are written alternately, each in its own sector, so that a power failure can damage only one of them.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass, replace
 from pathlib import Path

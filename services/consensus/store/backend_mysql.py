@@ -1,7 +1,5 @@
 """Backend for a MySQL or MariaDB schema that belongs to one member only."""
 
-from __future__ import annotations
-
 import contextlib
 import zlib
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ file from its start and does not shorten it. The shared index (-shm) has the two
 offsets (https://sqlite.org/walformat.html, section 2.1).
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

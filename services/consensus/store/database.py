@@ -1,7 +1,5 @@
 """Connection to the database of one member, with converted errors, and the interface of the supported databases."""
 
-from __future__ import annotations
-
 import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator

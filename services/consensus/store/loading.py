@@ -5,8 +5,6 @@ and report its state. The result is always consistent: a log without gaps after 
 within it.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence

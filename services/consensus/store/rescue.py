@@ -6,8 +6,6 @@ cannot reconnect by accident: the new group has another id, this member has anot
 above all former ones. A backup is quarantined, so that it can only be used in this way.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import json

@@ -8,8 +8,6 @@ storage, and computed in hardware on all supported machines. The position of a s
 and sufficient to tell whether a transaction was committed.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace

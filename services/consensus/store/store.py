@@ -5,8 +5,6 @@ according to that file, is left unchanged: the member must not acknowledge anyth
 is left of the log.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tables of a member's database. A change needs a migration for existing stores."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

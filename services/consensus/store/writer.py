@@ -4,8 +4,6 @@ A write that fails temporarily is repeated unchanged, because later writes must 
 retried: after a failed fsync, the content of the disk is unknown.
 """
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import threading

@@ -1,7 +1,5 @@
 """Converts between messages of the Raft core and proto messages between members. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

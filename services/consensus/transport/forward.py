@@ -5,8 +5,6 @@ request delays no heartbeat. The leader calls the method of its own servicer, an
 member refused because it does not lead can safely be forwarded; a call that was lost on the way has an unknown outcome.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

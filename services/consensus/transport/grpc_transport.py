@@ -3,8 +3,6 @@
 The server checks the hello of a member, then passes its messages to the member's loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Final

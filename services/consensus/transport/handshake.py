@@ -6,8 +6,6 @@ without the name of a member is accepted only while no known member leads. A cal
 removed gets `Removed` as an answer (M7).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

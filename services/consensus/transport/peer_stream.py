@@ -1,7 +1,5 @@
 """One stream to one member: a bounded queue and a writer task; reopened whenever it breaks (W2, W3)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

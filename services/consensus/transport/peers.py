@@ -5,8 +5,6 @@ that was accepted because it has a newer one is answered at the endpoint in its 
 stays connected for a while, so that it can be notified (M7).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ The receiver's responses have the offset of the next chunk, so the sender may se
 unexpected chunk ends the stream; the next one starts at the offset in the first response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -1,7 +1,5 @@
 """`primacy access token`, `role` and `invitation`: who may call."""
 
-from __future__ import annotations
-
 import sys
 import uuid
 from collections.abc import Sequence

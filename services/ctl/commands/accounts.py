@@ -1,7 +1,5 @@
 """`primacy access accounts`: the SQL for primacy's accounts on the database servers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, TypedDict

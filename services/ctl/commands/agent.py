@@ -1,7 +1,5 @@
 """`primacy agent`: sets up the agent of a database host."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Annotated

@@ -1,7 +1,5 @@
 """`primacy cluster analyze`: it starts `python -m services.analysis.offline`, which has the rules."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final, Required, TypedDict
 
 import typer

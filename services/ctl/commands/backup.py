@@ -1,7 +1,5 @@
 """`primacy node backup`: an archive from which a node can be restored after all nodes were lost."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

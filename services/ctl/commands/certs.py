@@ -1,7 +1,5 @@
 """`primacy access certs` and `authority`, and `node restore-keys`: certificates of the group, and of a directory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path

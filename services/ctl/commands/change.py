@@ -3,8 +3,6 @@
 All have the same options, can show their plan, wait for the change, and end with a sentence about the result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -1,7 +1,5 @@
 """`primacy pause`, `resume`, `adopt`, `server forget`, and the commands below `cluster` that change its record."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """`primacy node config`: the settings of this node."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping, Sequence

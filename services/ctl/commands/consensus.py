@@ -1,7 +1,5 @@
 """`primacy node`: the Raft group, its members and its leader."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Sequence

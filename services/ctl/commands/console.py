@@ -1,7 +1,5 @@
 """`primacy console`: the web console, with a link that signs the user in."""
 
-from __future__ import annotations
-
 import socket
 import time
 from pathlib import Path

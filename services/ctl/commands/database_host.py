@@ -3,8 +3,6 @@
 Each offer is first planned, which asks all questions and changes nothing. Enter answers yes, and so does a script.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator, Sequence

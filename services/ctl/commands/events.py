@@ -1,7 +1,5 @@
 """`primacy history --follow`: prints events as they happen."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """`primacy server errant export`: saves the transactions that only one server has on this machine."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """`primacy explain`, and the findings that other commands show."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

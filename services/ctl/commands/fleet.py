@@ -1,7 +1,5 @@
 """`primacy export` and `primacy apply`: the declarations of the fleet as one file."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable

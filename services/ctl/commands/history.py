@@ -1,7 +1,5 @@
 """`primacy history`: incidents, then recoveries, calls, blocked attempts and changes of findings on one timeline."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import json

@@ -1,7 +1,5 @@
 """`primacy node dns`: DNS results of the nodes."""
 
-from __future__ import annotations
-
 from typing import Annotated, TypedDict
 
 import typer

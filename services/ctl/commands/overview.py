@@ -1,7 +1,5 @@
 """`primacy cluster list`, `server list` and `cluster report`: one line for each cluster or server of the fleet."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass

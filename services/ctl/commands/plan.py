@@ -3,8 +3,6 @@
 For a topology in a file, `python -m services.recovery.offline` makes the plan.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from google.protobuf import json_format

@@ -1,7 +1,5 @@
 """`primacy drain`, `undrain`, `roll`, `add`, `retire` and `cluster drill`: planned work."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import shlex

@@ -1,7 +1,5 @@
 """`primacy preflight`: what would break or delay a failover, and the changes that correct it."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Sequence

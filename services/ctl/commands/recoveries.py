@@ -1,7 +1,5 @@
 """`primacy acknowledge`, `cancel` and `node notify`, and how commands follow a recovery."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Iterable, Sequence

@@ -1,7 +1,5 @@
 """`primacy router`: sets up HAProxy, forgets one that is gone, and previews the changes of a ProxySQL."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

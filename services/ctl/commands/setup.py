@@ -1,7 +1,5 @@
 """`primacy init`, `join`, `access invite` and `access login`: set up nodes, and admit users."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

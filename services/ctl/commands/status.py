@@ -1,7 +1,5 @@
 """`primacy status`, `node wait` and `node health`: the health of everything, of the nodes, and of one service."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

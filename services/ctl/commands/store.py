@@ -1,7 +1,5 @@
 """`primacy node inspect` and `force-new-group`: they start `python -m services.consensus.rescue` on a store."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, NotRequired, TypedDict
 
 import typer

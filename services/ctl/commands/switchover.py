@@ -1,7 +1,5 @@
 """`primacy switchover`, `failover`, `server rejoin` and `server rebuild`: recoveries that an operator starts."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from operator import attrgetter
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """`primacy topology`, `discover` and `cluster primaries`: the monitored servers."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import sys

@@ -1,7 +1,5 @@
 """`primacy up`: run a node, or several, on this machine."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -1,7 +1,5 @@
 """`primacy verify`: compares the rows of replicas with those of their primary."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import typer

@@ -3,8 +3,6 @@
 Wikis and code hosting sites render Mermaid in a page. The SVG is self-contained, without scripts, fonts or other files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from html import escape
 from typing import Final

@@ -3,8 +3,6 @@
 In SVG, sources are to the left of their replicas, which are stacked, with the source centred.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 

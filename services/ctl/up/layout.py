@@ -5,8 +5,6 @@ consensus for the other members, and gateway. Each service has its own SQLite fi
 data directory belongs to one deployment, and is used by one `primacy up` at a time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import itertools

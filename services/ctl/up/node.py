@@ -5,8 +5,6 @@ If one service fails, the whole process ends at once, as in a crash. Otherwise t
 start, so that recovery releases its lease before consensus transfers the leadership.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

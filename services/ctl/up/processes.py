@@ -3,8 +3,6 @@
 Each process has its output in its log, gets no Ctrl-C from the terminal, and gets SIGTERM when this process ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -6,8 +6,6 @@ has listened, it is always retried: a mistake in an edited file must not end the
 their parent, and are stopped with SIGTERM before SIGKILL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

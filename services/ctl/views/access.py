@@ -1,7 +1,5 @@
 """Certificates, tokens, roles and invitations as text."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The view of what an operator can do: as sentences in lists, and as numbered steps in `primacy status`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from primacy.advice.v1.advice_pb2 import Advice

@@ -1,7 +1,5 @@
 """Who changed what, one line per call."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence

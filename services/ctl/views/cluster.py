@@ -1,7 +1,5 @@
 """Views of the record of a cluster, and of its changes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from datetime import datetime
 

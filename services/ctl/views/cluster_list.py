@@ -1,7 +1,5 @@
 """Lists with one line for each cluster: by their worst findings, or with their published primaries."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final
 

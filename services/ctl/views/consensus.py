@@ -1,7 +1,5 @@
 """Views of the Raft group: members, leader, problems, settings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """Views of the DNS results of a node."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from primacy.discovery.v1 import discovery_pb2

@@ -3,8 +3,6 @@
 The findings that a lost data centre or a failed source causes are summarised below it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """The configuration of HAProxy for clusters, and the script that it loads."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

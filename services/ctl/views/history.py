@@ -1,7 +1,5 @@
 """The view of the history: incidents, then the entries of all other kinds on one timeline."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TypedDict
 

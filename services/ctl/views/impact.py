@@ -1,7 +1,5 @@
 """Draws what a plan does and gives up. All sentences come from the service."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

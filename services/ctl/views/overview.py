@@ -1,7 +1,5 @@
 """Tables of a fleet. They leave out details, but never a cluster or a server."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Views of plans, preflight checks and topology changes: candidates with verdict and reason, statements, loss."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """What primacy would change in a ProxySQL."""
 
-from __future__ import annotations
-
 from primacy.recovery.v1.health_pb2 import PreviewProxysqlResponse
 
 from services.ctl.text import Cell, Line, columns, dim, indent, line, warn, wrapped

@@ -1,7 +1,5 @@
 """Views of recoveries: a list, the summary of one, or its whole record."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from types import MappingProxyType

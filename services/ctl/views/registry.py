@@ -1,7 +1,5 @@
 """Views of the items of the registry, and of the effective policy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Views of the verdict on health with its conditions, and of each node. Nothing here judges."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -7,8 +7,6 @@ The tree is a table with a header. Values that were not read are `?`. Problems a
 line of their instance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Views of the comparison of a replica with its primary."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The value types and errors of the discovery service, such as probe results and changes of the topology."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Runs the migrations on the connection that the store passes."""
 
-from __future__ import annotations
-
 from alembic import context
 
 from services.discovery.store import METADATA

@@ -5,8 +5,6 @@ needs no registration. Data that a server sends before it closes the connection 
 reported.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 from collections.abc import Callable

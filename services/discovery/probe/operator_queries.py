@@ -1,7 +1,5 @@
 """Runs the queries of operators over separate connections and in separate threads, so that no probe waits for one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor

@@ -12,8 +12,6 @@ The probes of `watch` have neither a task nor a timer of their own. One timer fi
 measures how late the event loop runs: that time is no evidence against a server, and does not count towards deadlines.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Reads profiles over short connections of their own: a probe must never wait for a lock on the account tables."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The persistent connection to one server, and its last results. Blocking: only one thread may use it at a time."""
 
-from __future__ import annotations
-
 import errno
 import logging
 from collections.abc import Mapping, Sequence

@@ -5,8 +5,6 @@ loop, which costs as much as the probe itself. Here a probe is one object in one
 handles all probes that have ended in the meantime.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

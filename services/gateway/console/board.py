@@ -4,8 +4,6 @@ A page remembers only how far it has read. One that reads slowly therefore costs
 it gets the whole state again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import deque

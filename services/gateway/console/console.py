@@ -4,8 +4,6 @@ The pages are static and hold no data, so they need no sign-in. All data comes f
 permissions of the reader.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache

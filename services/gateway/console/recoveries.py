@@ -4,8 +4,6 @@ A record never changes once its recovery has ended. Example: a failover states a
 primary returns, and the fence finds 44 there. Only the recovery service combines the two records.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, NoReturn
 

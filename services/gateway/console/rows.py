@@ -4,8 +4,6 @@ Values that change all the time, such as positions and lags below a second, are 
 data about a server when a user opens it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
 from functools import cache

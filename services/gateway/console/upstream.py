@@ -1,7 +1,5 @@
 """Reads the services of this node for the console, while a page is open."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager

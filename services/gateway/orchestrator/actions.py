@@ -1,7 +1,5 @@
 """Requests that change something. Each is one call of the services, which check the role and record the caller."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Mapping, Sequence

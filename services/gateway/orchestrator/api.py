@@ -1,7 +1,5 @@
 """Answers requests below `/api/` as orchestrator does: a value, or an envelope with `Code`, `Message` and `Details`."""
 
-from __future__ import annotations
-
 import logging
 import re
 from typing import Any, Final

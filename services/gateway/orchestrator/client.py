@@ -1,7 +1,5 @@
 """Calls the services for a request of orchestrator's API, on behalf of its caller."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

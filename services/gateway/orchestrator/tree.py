@@ -1,7 +1,5 @@
 """A cluster as the text of orchestrator's `topology` commands, which scripts parse; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

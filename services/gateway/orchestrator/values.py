@@ -1,7 +1,5 @@
 """Topologies, findings and recoveries as JSON values with orchestrator's names; pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, timedelta
 from hashlib import sha256

@@ -3,8 +3,6 @@
 The list follows from the last readings, and contacts no server. The plan of a request has the last word.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """Serves the streams of agents: keeps their reports, sends them the directory, and passes actions to them."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """The gRPC servicer of declarations about clusters."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any, Final
 

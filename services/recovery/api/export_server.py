@@ -1,7 +1,5 @@
 """The gRPC servicer that sends exports of errant transactions. Any node serves it: an export needs no lease."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import threading

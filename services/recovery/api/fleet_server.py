@@ -1,7 +1,5 @@
 """The gRPC servicer of the fleet file."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from primacy.recovery.v1 import fleet_pb2 as pb

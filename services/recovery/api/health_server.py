@@ -1,7 +1,5 @@
 """The gRPC servicers that serve the verdict and the events of this node."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """The gRPC servicer of planned work."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Compares a ProxySQL with settings that a request proposes, and changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """The gRPC servicers of recoveries and topology changes, and the forwarding of calls to the leader."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace

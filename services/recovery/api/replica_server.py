@@ -1,7 +1,5 @@
 """gRPC servicer of the replicas that are fit for reads, for applications."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from datetime import timedelta

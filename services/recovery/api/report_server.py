@@ -1,7 +1,5 @@
 """Serves the report on a period, and keeps this node's record for it in a file."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

@@ -1,7 +1,5 @@
 """Client of the consensus service on this node: journal, directory, lease, policies. Translates its errors."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Client of the discovery service on this node, which passes each request on to the other nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

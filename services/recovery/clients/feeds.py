@@ -7,8 +7,6 @@ cores with the leader or a server. So it leaves them in their streams until a ne
 changes, or half a second has passed. None is dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Asks the gateway of this node about the HAProxies that follow it."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

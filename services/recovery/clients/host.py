@@ -1,7 +1,5 @@
 """Checks what recovery needs from the host of its node: free space, the files of its settings, and hook receivers."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

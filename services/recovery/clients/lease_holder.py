@@ -14,8 +14,6 @@ A member leads for the recovery service on its node. So this process reports tha
 such reports transfers leadership.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

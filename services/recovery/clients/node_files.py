@@ -1,7 +1,5 @@
 """Checks the files that this node needs: the programs of its hooks, and its certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime

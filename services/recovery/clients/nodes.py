@@ -1,7 +1,5 @@
 """Collects the evidence about the group: checks this node, and fetches the reports of the others."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime

@@ -4,8 +4,6 @@ Each node asks the HAProxies at its own gateway, and tries its own key-value sto
 and has the reports of the agents that move virtual IPs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping, Sequence

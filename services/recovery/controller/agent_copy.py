@@ -6,8 +6,6 @@ The server keeps its data until the swap. Agents abandon a copy that is no longe
 copy again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import timedelta

@@ -4,8 +4,6 @@ The node may have no Raft quorum at that moment. So it logs the step locally at 
 record of the recovery as soon as the consensus service is reachable again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -1,7 +1,5 @@
 """Reads the backlog of a stopped replica and the free space for it; see `core/procedures/batches.py`."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import PurePosixPath
 from typing import Final

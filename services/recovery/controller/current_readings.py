@@ -4,8 +4,6 @@ Discovery probes a replica only every 5 s. Without this check, a failover could 
 to the failed server, or stop one that was just moved away from it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from datetime import datetime

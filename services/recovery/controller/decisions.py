@@ -1,7 +1,5 @@
 """Runs the recovery rules on each cluster with this node's data, and tracks since when each action is blocked."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence

@@ -7,8 +7,6 @@ sent at once; the recorded role `deposed` authorizes it. The control loop then g
 on the same session.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ A recovery does not wait for these hooks, unless they are configured to veto it:
 succeeded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

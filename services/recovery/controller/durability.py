@@ -4,8 +4,6 @@ A change in discovery's probe results only triggers a check, which reads the ser
 (reconciliation) blocks other recoveries in the cluster, so one starts only if a setting must change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

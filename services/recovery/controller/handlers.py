@@ -3,8 +3,6 @@
 The runner has checked the policy before it calls a handler. Those that need a host's agent are in `with_agents.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Ends the failover cooldown of clusters that are healthy again; the rule is in `core/rules/decision/healing.py`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final, NoReturn

@@ -1,7 +1,5 @@
 """Computes since when a cluster has been healthy, from the health checks that the analysis service reports. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """Stores the agents that report to the leader in the group, so that no restart of the nodes hides their silence."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

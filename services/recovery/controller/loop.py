@@ -6,8 +6,6 @@ over all clusters that may need an action, paced by `SurveyPace`. The primaries 
 in batches, without waiting for a survey. Each recovery runs in its own task, at most one per cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

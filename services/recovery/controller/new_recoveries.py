@@ -1,7 +1,5 @@
 """Builds the `Recovery` value for a new automatic or requested recovery. Nothing is stored or started here."""
 
-from __future__ import annotations
-
 import uuid
 from dataclasses import replace
 from datetime import datetime, timedelta

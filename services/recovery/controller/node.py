@@ -1,7 +1,5 @@
 """The state, the policies and the external connections of this recovery node."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence

@@ -7,8 +7,6 @@ exception is the release with which a cluster enters them: see `jobs/release.py`
 Operators set policies and acknowledge recoveries through `OperatorActions`, for all nodes at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime

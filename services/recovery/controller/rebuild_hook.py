@@ -3,8 +3,6 @@
 The check runs before each rebuild, and periodically, so that a broken hook is noticed before it is needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from datetime import timedelta

@@ -4,8 +4,6 @@ Work on many clusters must not block the event loop, which also renews the lease
 recovery is interrupted and resumed: with many at once, all would be late and start again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

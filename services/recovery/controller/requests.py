@@ -11,8 +11,6 @@ A topology change, such as re-pointing a replica, runs exactly the steps of its 
 at a time per cluster, resumed by the next leader, and subject to the same policies.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence

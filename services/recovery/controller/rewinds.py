@@ -4,8 +4,6 @@ A rewind cuts unacknowledged transactions (the *tail*) from the binary log of a 
 orders it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

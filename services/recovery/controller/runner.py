@@ -5,8 +5,6 @@ lost, or the journal refuses the fencing token, everything stops at once, and th
 During a leadership transfer, running steps may finish, but no others start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence

@@ -3,8 +3,6 @@
 Each part is updated by one stream; a part without any data yet is unknown, and no decision is based on it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -10,8 +10,6 @@ The log has wall-clock times, which are converted to the steady clock when they 
 Times that people give, such as the end of a pause, follow the wall clock, and are left alone.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from dataclasses import replace
 from datetime import UTC, datetime

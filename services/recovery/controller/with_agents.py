@@ -4,8 +4,6 @@ The agent fences the server, serves its binary log to a replica (rescue), or cut
 log (rewind). It also keeps the option file of a MariaDB server.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The accounts with which servers replicate and copy each other."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path

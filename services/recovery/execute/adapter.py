@@ -1,7 +1,5 @@
 """What the executor needs from outside: sessions, threads, and the export of binary logs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from datetime import timedelta

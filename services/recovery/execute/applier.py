@@ -12,8 +12,6 @@
   is discarded in the same way once all of it is applied.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Hashable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Waits until a replica has applied its relay log. Runs in a thread."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Final
 

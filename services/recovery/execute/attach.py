@@ -1,7 +1,5 @@
 """Makes an instance a replica of the current primary, and checks that it applies. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta

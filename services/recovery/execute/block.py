@@ -4,8 +4,6 @@
 the lock on MariaDB.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Final
 

@@ -5,8 +5,6 @@ that the replica needs to apply everything the primary has at one moment. The ch
 this time is short enough.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Runs a step of a requested topology change, or its rollback. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from services.recovery.core.model.operations import (

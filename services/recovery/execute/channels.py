@@ -1,7 +1,5 @@
 """Reads and corrects the replication channel of a server, for several steps. Runs in a thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta

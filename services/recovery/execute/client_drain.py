@@ -14,8 +14,6 @@ A killed write is rolled back, and the server cannot become read-only before tha
 long write alone: it waits for it while the server is writable, or gives up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta
 from itertools import chain, repeat

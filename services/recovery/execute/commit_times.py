@@ -1,7 +1,5 @@
 """Finds the position for a change of source by commit times; see `servers/commit_times.py`. Runs in a thread."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from datetime import timedelta
 from itertools import islice

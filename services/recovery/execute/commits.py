@@ -6,8 +6,6 @@ lock: then every commit waits, and so does the applier. A dump may lock tables, 
 the binary log, because it would then wait for semi-synchronous replicas that are not re-pointed yet.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from services.recovery.core.model.operations import AllowWriteTransactions, KillSessions, Operations, SetOfflineMode

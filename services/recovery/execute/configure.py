@@ -1,7 +1,5 @@
 """Changes the settings on which durability depends. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Gives the old primary of a switchover its channel from the new one. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from services.recovery.core.model.operations import ChangeSource
 from services.recovery.core.model.servers.replicate_from import with_tls_if_offered
 from services.recovery.core.model.steps.command import StepResult

@@ -1,7 +1,5 @@
 """Removes the channels of a server, or keeps a lost replica from its source. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

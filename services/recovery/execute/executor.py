@@ -7,8 +7,6 @@ the server first. Both follow one `RetryPolicy`, so a result is unknown only if 
 answered by the deadline of the step.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

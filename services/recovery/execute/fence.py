@@ -14,8 +14,6 @@ Nothing ends a commit that waits for the disk, so such a server cannot be made r
 and locked out instead, and a later fence does the rest.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from contextlib import nullcontext
 from dataclasses import replace

@@ -5,8 +5,6 @@ If the source has vanished, the IO thread is connecting. It then stops after 2 s
 for its end. A replica that already has another source than the failed primary needs no freeze.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final

@@ -4,8 +4,6 @@ An operation may need a value that is known only now: a position after replicati
 heartbeat period. It is read right before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace

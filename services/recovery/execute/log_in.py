@@ -1,7 +1,5 @@
 """Connects a server to the target of a switchover. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Checks the requirements of a switchover on a server. Runs in a thread."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.recovery.core.model.step import RecoveryKind, StepState

@@ -11,8 +11,6 @@ lock despite `tx_read_only`, their client overrides it. Then the lock is kept: t
 its applier is started only by a rejoin after that client has left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Makes a server the primary. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """Purges binary logs, and checks that they are gone. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Makes a replica read-only, or a read-only primary writable. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.change import change
 from services.recovery.execute.commits import admit_writes

@@ -1,7 +1,5 @@
 """The steps of a rebuild on one server: checks, the export, the clone, the comparison. Run in a thread."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from concurrent.futures import Future
 from contextlib import closing, suppress

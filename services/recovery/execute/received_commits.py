@@ -11,8 +11,6 @@ MariaDB that event can itself wait for the commits that it is meant to release:
 replica has received their transactions. The ID names one statement, so a later commit of the session still waits.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import timedelta
 from typing import Final

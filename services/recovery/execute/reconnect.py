@@ -1,7 +1,5 @@
 """Restarts the IO thread of a replica. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final

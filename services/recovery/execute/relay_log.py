@@ -1,7 +1,5 @@
 """Replaces a relay log that the server cannot open, as after a power cut or a clone. Runs in a thread."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.recovery.core.model.operations import ChangeSource, ResetRelayLog, StopReplica

@@ -1,7 +1,5 @@
 """Points a replica, or the old primary of a switchover, at its new source. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

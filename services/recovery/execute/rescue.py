@@ -1,7 +1,5 @@
 """Lets a replica fetch the last transactions of a dead primary from its agent. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Rolls a failover or a switchover back on one server. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from services.recovery.core.model.operations import ChangeSource, SetReadOnly, StartReplica
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.execute.fence import pending_fences

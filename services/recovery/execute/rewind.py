@@ -1,7 +1,5 @@
 """What the steps of a rewind read from a server. Its agent makes the changes. Runs in a thread."""
 
-from __future__ import annotations
-
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.rewind import CheckRowsCommand, KillCommand, RowsResult

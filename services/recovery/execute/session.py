@@ -14,8 +14,6 @@ or behind a change: see `Ahead`. A change is never sent before the answer to an 
 if the server refuses, or does not respond in time.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """Settings of everything that talks to servers: accounts, timeouts, numbers of threads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta

@@ -7,8 +7,6 @@ their order of arrival, after all waiting clients. On a busy server this takes a
 applications can write. An existing session is answered at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Ends the writes of a primary whose commits wait for a replica. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Final
 

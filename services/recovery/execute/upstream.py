@@ -1,7 +1,5 @@
 """Changes the channels from outside the cluster. Runs in a thread, under the lease."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

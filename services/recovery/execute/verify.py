@@ -1,7 +1,5 @@
 """Reads servers again, and compares them with the plan. Runs in the event loop, and reads all at the same time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Waiting for a server: late answers, polls, the deadline for an applier, and the return of a vanished host."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import math

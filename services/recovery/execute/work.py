@@ -3,8 +3,6 @@
 The session checks the lease before every changing statement; waiting and reading need no lease, but end if it is lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress

@@ -4,8 +4,6 @@ The first change of a row is compared with the primary's current row. Later chan
 that changed it last: if that one is withheld from the replay, they are, too.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sqlite3
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Why there is no export."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator

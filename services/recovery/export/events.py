@@ -3,8 +3,6 @@
 The stream reader of mysql-replication skips compressed events and tagged GTIDs without an error, so it is not used.
 """
 
-from __future__ import annotations
-
 import io
 import zlib
 from collections.abc import Iterable, Iterator

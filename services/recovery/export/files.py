@@ -1,7 +1,5 @@
 """Makes an export: a private directory that exists only if it is complete."""
 
-from __future__ import annotations
-
 import functools
 import json
 import re

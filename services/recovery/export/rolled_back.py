@@ -1,7 +1,5 @@
 """Checks by their rows that a server has rolled back the transactions that a rewind has cut from its log."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Row events as changes of rows, and the statements that repeat them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Statements in a binary log, with the session state that they need to give the same result again. Pure."""
 
-from __future__ import annotations
-
 import re
 import struct
 from dataclasses import dataclass

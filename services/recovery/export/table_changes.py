@@ -1,7 +1,5 @@
 """Reads from a binary log which tables were filled, emptied or defined between two positions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Definitions of tables. With default settings, a binary log has neither names of columns nor keys."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Sequence

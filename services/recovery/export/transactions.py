@@ -1,7 +1,5 @@
 """Determines the errant transactions of a server, and reads all of them from its binary log."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress

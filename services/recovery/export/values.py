@@ -4,8 +4,6 @@ mysql-replication decodes the metadata of columns, decimals and JSON. Its row re
 values: zero dates become NULL, the year 0000 becomes 1900, and negative times get a wrong fraction.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import struct

@@ -1,7 +1,5 @@
 """Writes the files of an export in two passes: a copy of the errant events, then SQL and JSON from that copy."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sqlite3

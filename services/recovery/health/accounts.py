@@ -4,8 +4,6 @@ A connection outlives changes to its account, so running replication does not pr
 primacy does not try a login: these accounts are often limited to the database hosts, and failed logins may lock them.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple

@@ -3,8 +3,6 @@
 Agents are optional, so a missing agent is not a problem. A virtual IP is different: applications depend on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from primacy.analysis.v1.analysis_pb2 import Condition

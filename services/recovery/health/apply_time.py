@@ -8,8 +8,6 @@ So the estimate is the backlog divided by the measured speed. Example:
 3. A failover would wait for 40 s.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Assesses one cluster: applies the rules of the other modules of this package to the evidence."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Limits the time of dry runs, which take milliseconds each."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -1,7 +1,5 @@
 """Derives health problems from the disks and the binary logs of a cluster's servers. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
 

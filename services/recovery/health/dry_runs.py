@@ -5,8 +5,6 @@ A cluster is not `FailoverReady` while it waits for its dry run. That of a large
 it does not block the event loop.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Generator, Iterator

@@ -10,8 +10,6 @@ A resume token lets a client continue on any node:
 3. Health is not replicated. Another process sends the changes that it has seen itself, from shortly before the token.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Collects what the assessments of clusters need from the group, the agents, the routers and the control loop."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from copy import copy

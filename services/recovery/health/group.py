@@ -4,8 +4,6 @@ Each node checks itself and publishes a `NodeReport`. Every node combines all re
 the node that is asked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta

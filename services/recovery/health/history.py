@@ -1,7 +1,5 @@
 """The lag and the write rate of a cluster in each minute, for the charts of the console. Pure."""
 
-from __future__ import annotations
-
 import math
 from array import array
 from collections.abc import Iterator, Sequence

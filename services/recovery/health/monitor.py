@@ -6,8 +6,6 @@ without an event. A new replication position does not count as a change.
 Dry runs for advice have their own budget, which limits how long they block the event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import heapq

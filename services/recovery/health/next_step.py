@@ -4,8 +4,6 @@ The step is not a condition, so it changes no verdict and raises no alert. An op
 a policy with a mode other than `act`, a pause, or planned work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ Only changes are stored. The node's own timeline says when those of the clusters
 to it, and none to the timelines of healthy clusters.
 """
 
-from __future__ import annotations
-
 import enum
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable

@@ -1,7 +1,5 @@
 """Explains the replication threads that primacy itself has left stopped. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from copy import deepcopy
 from typing import Final

@@ -1,7 +1,5 @@
 """Checks that the replication password will still work at the next login: its age and its length. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Reports a cluster that lacks the default durability or its flushes, with the cause and its remedy. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from copy import deepcopy
 from typing import Final

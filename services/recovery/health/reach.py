@@ -7,8 +7,6 @@ Nodes are compared by inclusion. If each of two nodes reads a cluster that the o
 the leadership never moves back and forth.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """`FailoverReady`: whether a failed primary would be replaced automatically now. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from copy import copy, deepcopy
 from dataclasses import dataclass, replace

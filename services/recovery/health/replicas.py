@@ -1,7 +1,5 @@
 """Derives health problems from the readiness of a cluster's replicas. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from primacy.analysis.v1.analysis_pb2 import Condition

@@ -3,8 +3,6 @@
 Times are Unix milliseconds on the wall clock.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ The same rules serve `FailoverReady`, the check before a planned promotion, and 
 Several nodes report on each router. A router *follows* if it gets its updates from at least one node.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime

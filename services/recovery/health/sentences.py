@@ -3,8 +3,6 @@
 Each template is a whole sentence. `evidence` and `reason` are clauses that come from conditions and blockers.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Reports the servers of a strict cluster that may start writable. Pure. See `core/model/cluster/starts.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -11,8 +11,6 @@ The conditions supply the evidence, and `sentences.py` the wording. This module 
 from the cluster record and the journal. It leaves out IDs, timestamps and codes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass

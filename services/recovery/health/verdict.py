@@ -3,8 +3,6 @@
 A problem is a `Condition` that is not true. Messages are shared, so no function changes one that it was given.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from copy import deepcopy
 from datetime import UTC, datetime, timedelta

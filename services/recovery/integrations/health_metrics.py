@@ -1,7 +1,5 @@
 """The verdict on health as metrics. A healthy cluster has at most six series, and one for each verified replica."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 

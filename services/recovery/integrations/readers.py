@@ -1,7 +1,5 @@
 """The replicas of a cluster that get reads, for ProxySQL and for applications that call the API. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta

@@ -4,8 +4,6 @@ Everything is derived from the record of an ended recovery. The node that ended 
 trace.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from datetime import datetime

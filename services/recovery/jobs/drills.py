@@ -1,7 +1,5 @@
 """Runs the test switchovers (drills) that operators have scheduled; see `core/procedures/planned_work/drills.py`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

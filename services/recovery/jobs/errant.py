@@ -3,8 +3,6 @@
 The rules are in `core/model/cluster/errant.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final, NoReturn

@@ -5,8 +5,6 @@ its wait expires. It keeps no state, so a client continues on any leader by repe
 drain has left, the leader finishes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

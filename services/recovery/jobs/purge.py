@@ -4,8 +4,6 @@ Every node lists the logs of a server that has the policy or a low disk, for its
 A server is listed when its disk usage or its current file changes, and otherwise rarely.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

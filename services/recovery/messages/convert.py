@@ -4,8 +4,6 @@ The journal stores the same messages as bytes, so later versions must be able to
 a record has 256 KB.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Requests as values: checks every field, and raises `InvalidField` with the names of the malformed ones. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What to do about a problem. Fields are as in `advice.proto`; every sentence of advice is made here. Pure."""
 
-from __future__ import annotations
-
 import enum
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Converts advice to and from proto messages. Importing this module lets `mapping` convert fields of that type."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

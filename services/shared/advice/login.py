@@ -1,7 +1,5 @@
 """What an operator can do when a server refuses the login of a replica, a router or primacy. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.shared.mysql.dialect import literal

@@ -1,7 +1,5 @@
 """What an operator corrects on a replica, such as the cause of the error that has stopped a thread. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.shared.advice.advice import Advice, RunSql, by_hand

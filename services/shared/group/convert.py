@@ -3,8 +3,6 @@
 Import this module before calling `mapping` for a type that contains one of these parts.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from primacy.consensus.v1 import cluster_pb2, journal_pb2, primary_pb2

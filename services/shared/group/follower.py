@@ -5,8 +5,6 @@ Consensus begins each stream with its complete state, so a first message replace
 breaks, ends or stays silent, `lose` gets the reason, and the stream is opened again after a growing pause.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable
 from datetime import timedelta
 from typing import Any, Final, NoReturn

@@ -7,8 +7,6 @@ The members of a record have two forms. Consensus also stores values of later re
 them uninterpreted; recovery decodes them into a `MemberRecord`.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from typing import Final

@@ -4,8 +4,6 @@ Discovery and recovery share the pins, see `docs/reference/threats.md`. A pin ap
 everywhere when it is in the registry: no login waits for consensus.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

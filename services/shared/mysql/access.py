@@ -1,7 +1,5 @@
 """Settings for access to MySQL and MariaDB servers, shared by discovery and recovery."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 from typing import Literal, Self

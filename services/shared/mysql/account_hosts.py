@@ -1,7 +1,5 @@
 """Matches the host part of an account as MySQL and MariaDB do. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from fnmatch import fnmatchcase

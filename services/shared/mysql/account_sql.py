@@ -6,8 +6,6 @@ One text serves all servers, because `primacy init` writes it before it can log 
 several forms of a statement, and prepares that one. A versioned comment could not exclude later versions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 

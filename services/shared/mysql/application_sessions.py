@@ -3,8 +3,6 @@
 `information_schema.innodb_trx` is of no use for this: its cache is renewed only after 100 ms without a reader.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Accounts are replicated, and plugins are not. An upgrade can also remove one: My
 `mysql_native_password` by default, and 9.0 does not have it. Open connections continue, so only the next login fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self

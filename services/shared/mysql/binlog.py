@@ -1,7 +1,5 @@
 """The format of binary logs: headers and types of events, and the GTIDs in them. Pure."""
 
-from __future__ import annotations
-
 import enum
 import io
 import re

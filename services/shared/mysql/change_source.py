@@ -8,8 +8,6 @@ A new channel needs all options. MySQL's defaults for those left out are the sam
 since 11.4 it verifies the certificate of its source, and since 12.3 its option file can set every TLS default.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field

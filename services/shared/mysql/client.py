@@ -4,8 +4,6 @@ A server may be compromised, or another program may have taken its address. PyMy
 `mysql_clear_password`, and would read responses of any size.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import ssl

@@ -3,8 +3,6 @@
 `information_schema.processlist` is copied into a temporary table on disk, so it hangs on a frozen one.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final

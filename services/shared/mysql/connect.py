@@ -3,8 +3,6 @@
 No exception of PyMySQL leaves this module, and no error message contains a password.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

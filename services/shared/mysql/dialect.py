@@ -8,8 +8,6 @@ capabilities from a `Dialect`. The version limits were verified on MySQL 5.7.20,
 `Statement` keeps secrets out of every text that is shown or recorded.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 No message contains a password.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """How the transactions of a former primary or a replica differ from those of the current primary. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NoReturn

@@ -7,8 +7,6 @@ A replica's log can be ahead of `gtid_slave_pos` for other reasons: a commit of 
 has set its tables back, or an older dump was loaded. It then lacks those rows, so its log does not count.
 """
 
-from __future__ import annotations
-
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance

@@ -1,7 +1,5 @@
 """The queries for the variables and accounts that a preflight and a roll need. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

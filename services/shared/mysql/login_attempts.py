@@ -6,8 +6,6 @@ timeout would use up `max_connections`. Instead, the connection of the unanswere
 wait for its answer.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

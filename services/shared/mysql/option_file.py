@@ -5,8 +5,6 @@ that affects safety has only its safe value. Variables that the server's owner h
 `bind_address`, are left out.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

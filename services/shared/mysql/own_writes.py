@@ -4,8 +4,6 @@
 server UUID or server id, which replication does not change. So does a backup's `FLUSH`; the events show the difference.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from datetime import datetime, timedelta

@@ -3,8 +3,6 @@
 A server checks this only at a login. It never sets `password_expired` for it, and open sessions go on.
 """
 
-from __future__ import annotations
-
 from services.shared.mysql.dialect import Dialect
 
 

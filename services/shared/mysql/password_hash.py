@@ -4,8 +4,6 @@ A trial login is no substitute: accounts for replication are often limited to th
 logins may lock them.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

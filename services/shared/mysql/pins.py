@@ -12,8 +12,6 @@ A pin only grows. A server that accepts a login has proven nothing, because it m
 fingerprint. Only the agent on the server's host can, and an operator.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 This is the one source for `primacy preflight`, the documentation, the Compose files and the test servers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum

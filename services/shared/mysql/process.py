@@ -4,8 +4,6 @@
 statement. In one statement their difference is therefore exact, whatever the clocks of nodes and the latency are.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

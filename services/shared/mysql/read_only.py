@@ -19,8 +19,6 @@ A privileged session can override `tx_read_only`, and connection pools do so wit
 Only the global read lock binds such a session: see `KEEP_READ_LOCK`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ MySQL shows the configuration in tables whose columns depend on the version: col
 the server does not support. MariaDB shows it in `SHOW ALL SLAVES STATUS`, except `replicate_rewrite_db`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace

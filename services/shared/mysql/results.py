@@ -6,8 +6,6 @@ Rows are parsed only when they are accessed, and are compared as bytes. See "MyS
 Resultset"; PyMySQL negotiates the older form with EOF packets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, overload

@@ -4,8 +4,6 @@ Left out are those that must change in an order across servers (`binlog_format`,
 durability (semi-sync) or to a fence (`offline_mode`), and that differ between servers (`server_id`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

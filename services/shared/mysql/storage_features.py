@@ -1,7 +1,5 @@
 """The features of MariaDB whose files a physical copy of the data directory does not make usable. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

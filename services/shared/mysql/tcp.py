@@ -1,7 +1,5 @@
 """Opens TCP connections within a time limit that neither a slow resolver nor the kernel's back-off extends."""
 
-from __future__ import annotations
-
 import os
 import selectors
 import socket

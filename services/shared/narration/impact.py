@@ -1,7 +1,5 @@
 """The parts of an `Impact`, and the rule that binds a request to the plan that a person has confirmed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

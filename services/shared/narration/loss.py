@@ -1,7 +1,5 @@
 """Words for the transactions that a recovery has lost, or that a plan would lose."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Says what a planned recovery or change would do and give up, and what acknowledging or cancelling one would."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

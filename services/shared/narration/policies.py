@@ -1,7 +1,5 @@
 """Says what a change of a policy would do: each value before and after, and the protection that it gives up."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Final

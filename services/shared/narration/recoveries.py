@@ -1,7 +1,5 @@
 """Says what a recovery did, for how long applications had no writes, and what it lost."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Final, NamedTuple

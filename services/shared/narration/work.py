@@ -1,7 +1,5 @@
 """Says what a drain, a roll, an adoption or the removal of servers would do and give up."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 

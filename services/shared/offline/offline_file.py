@@ -14,8 +14,6 @@ consistent, so that it does not matter which one later code uses:
   describes a state, not a history. Otherwise, an instance without the time of a good reading was never read.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import replace

@@ -5,8 +5,6 @@ C, and accept nested dicts in which only times, durations and 64-bit numbers dif
 that JSON forbids, so each type is checked here.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from datetime import datetime

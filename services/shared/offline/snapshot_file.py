@@ -5,8 +5,6 @@ also write such files by hand, so errors name the instance and the field. A file
 caller specifies.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """What a durability requires of servers, and whether it is in force; see `docs/how-to/durability.md`. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import timedelta
 from typing import Final

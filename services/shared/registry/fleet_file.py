@@ -4,8 +4,6 @@ The models give the form of the file, and its JSON schema. Whether a value is al
 the same rules as for `primacy policy set` and the other commands.
 """
 
-from __future__ import annotations
-
 import difflib
 import enum
 import json

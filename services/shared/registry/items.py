@@ -1,7 +1,5 @@
 """The items of the registry as this node knows them, and their effect on instances and clusters. No I/O."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass, field, replace

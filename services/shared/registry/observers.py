@@ -5,8 +5,6 @@ its own finding calls for the same recovery, and differs if it has any other fin
 be reached, or reaches neither the instance nor its replicas.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A further field needs one line in `Policy` and a field of the same name in `Poli
 the option of `primacy policy set` and the output follow from these.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace

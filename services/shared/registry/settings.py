@@ -3,8 +3,6 @@
 Settings with unknown names are refused when they are written: `recoverys off` would leave automatic recoveries enabled.
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 import re

@@ -1,7 +1,5 @@
 """How old the data of a replica is, also while its primary is down. A part of its readiness. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

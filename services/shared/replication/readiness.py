@@ -3,8 +3,6 @@
 Health, findings, preflights, the choice, the switchover and the routers read it. See `docs/reference/health.md`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ Every reading separates them from the other channels of its server. A primary th
 a source for all rules, and the server from which it imports is neither probed nor changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import astuple
 

@@ -10,8 +10,6 @@ the steady clock by `wall_clock_step`, which is zero unless the clock was steppe
 messages.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Final
 

@@ -3,8 +3,6 @@
 Each service adds its own classes in its core: one for each case that a caller handles differently.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

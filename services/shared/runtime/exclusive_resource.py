@@ -1,7 +1,5 @@
 """A resource that threads use one at a time, and that is closed when it is no longer needed."""
 
-from __future__ import annotations
-
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """How every gRPC channel connects, also one that a library opens."""
 
-from __future__ import annotations
-
 import os
 
 

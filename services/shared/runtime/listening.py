@@ -1,7 +1,5 @@
 """Sockets and TLS for the listeners that Python itself serves: the gateway, and the front of recovery's port."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

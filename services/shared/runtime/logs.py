@@ -5,8 +5,6 @@ Every line of a recovery has its id and that of its trace, whichever module writ
 SIGUSR1 switches a running process to the level DEBUG, and back.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import signal

@@ -5,8 +5,6 @@ must not be passed on, because it means another machine everywhere else. It does
 that has a `bind_address`, and a login through it comes from 127.0.0.1, which an account for `10.%` refuses.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Long work and waits on the event loop, in slices: a large read must not delay a failover, a probe or a lease."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Generator, Iterable
 from typing import Final

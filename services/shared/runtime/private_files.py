@@ -1,7 +1,5 @@
 """Files with secrets or application data: not readable by other users, and synced to disk."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -4,8 +4,6 @@ A port in the range for outgoing connections (Linux: 32768 to 60999) may be in u
 connects to such a port before anything listens there may even get it as its own port, and so be connected to itself.
 """
 
-from __future__ import annotations
-
 import errno
 import gc
 import pwd

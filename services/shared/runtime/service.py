@@ -4,8 +4,6 @@ The `__main__` of each service has a `Prepare` function, `prepared`. It reads fi
 loop runs, because that may take seconds. It yields the `Serve` function of the service.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

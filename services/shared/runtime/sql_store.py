@@ -4,8 +4,6 @@ A power failure may lose the last second of writes. That is acceptable for data 
 which must not lose anything, has its own store.
 """
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 from collections.abc import Callable, Iterator

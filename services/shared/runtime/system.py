@@ -5,8 +5,6 @@ context variable, so a task inherits the system of the code that created it. Tha
 one event loop, each with its own clocks, and repeat a run from its seed.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable

@@ -5,8 +5,6 @@ The next read of that thread that has to wait fails with the same error, on any 
 primary would end a session on one of its replicas.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Publishes changes to streams, with a bounded queue for each, so that a slow reader affects only itself."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence

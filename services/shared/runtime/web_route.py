@@ -1,7 +1,5 @@
 """The way to a URL outside the group: directly, or through the proxy that the environment names."""
 
-from __future__ import annotations
-
 import base64
 from dataclasses import dataclass
 from typing import Final

@@ -3,8 +3,6 @@
 Unknown values are `None` or empty, never zero: a value that was not read must not count as good.
 """
 
-from __future__ import annotations
-
 import enum
 import glob
 import re

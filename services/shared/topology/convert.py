@@ -3,8 +3,6 @@
 The fields have the same names, except where a function says otherwise.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from primacy.discovery.v1 import discovery_pb2

@@ -3,8 +3,6 @@
 Readers ask `handling_of`, and name no cause. See `docs/reference/drift.md`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The kinds of findings. Their other spellings are only for protos, hooks, orchestrator's API and output."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

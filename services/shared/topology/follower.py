@@ -1,7 +1,5 @@
 """Combines the messages of `WatchTopology`; after an interruption it requests only what it missed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from primacy.discovery.v1 import discovery_pb2 as pb

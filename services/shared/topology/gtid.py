@@ -3,8 +3,6 @@
 Unknown formats are refused, never guessed: a misread set could wrongly show that nothing was lost.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache, reduce, wraps

@@ -4,8 +4,6 @@ Intervals are sorted, disjoint and non-adjacent. Every function takes and return
 equal values, and needs linear time. Of long texts, only what is needed is parsed, and recent results are kept.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping

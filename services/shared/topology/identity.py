@@ -4,8 +4,6 @@ It is derived from the server ID and the endpoint under which the server is firs
 then on the record decides, so all nodes agree, and the server keeps its identity under any other name.
 """
 
-from __future__ import annotations
-
 from typing import Final
 from uuid import UUID, uuid5
 

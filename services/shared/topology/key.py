@@ -1,7 +1,5 @@
 """Endpoints of instances."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address

@@ -5,8 +5,6 @@ does not report its process, as without the performance schema: they are whole s
 node that read them.
 """
 
-from __future__ import annotations
-
 import enum
 from datetime import datetime, timedelta
 from typing import Final

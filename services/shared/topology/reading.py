@@ -1,7 +1,5 @@
 """Quality and age of the readings of an instance, why a probe failed, and suspected failures with their evidence."""
 
-from __future__ import annotations
-
 import enum
 import errno
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Newer readings of unchanged instances: only the values that change with time, and positions."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel

@@ -1,7 +1,5 @@
 """The role of a server in the replicated record of its cluster. Recovery decides about roles; all others read them."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

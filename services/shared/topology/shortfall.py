@@ -1,7 +1,5 @@
 """Shortfalls: what keeps a server from serving applications as its primary does. Discovery finds them."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from typing import Final

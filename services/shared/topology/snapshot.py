@@ -1,7 +1,5 @@
 """Clusters and snapshots of the topology as immutable values, and the newest snapshot of a stream of changes."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -7,8 +7,6 @@ A replica whose threads run without an error may still receive nothing: its sour
 former primary. Only the whole path to the primary shows this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """How the flavors differ. Ask for the trait that a decision rests on; what depends on the version is in `Dialect`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

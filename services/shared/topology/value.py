@@ -1,7 +1,5 @@
 """Base class of the values that are copied with each reading of each server."""
 
-from __future__ import annotations
-
 from dataclasses import Field, fields, make_dataclass
 from typing import Any, ClassVar, Final
 

@@ -4,8 +4,6 @@
 `--minutes` as the longest time. Ends with 1 if anything is wrong or the kills were not reached.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import math

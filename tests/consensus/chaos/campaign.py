@@ -1,7 +1,5 @@
 """One campaign: a group of real processes under load and faults, and what came of it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Calls to a group of which nobody knows who leads: tried until an answer is certain, with one request id."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Holders of the lease `recovery`, one beside each member, and executors that act under it, as recovery does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Clients that write and read the directory of primaries and the journal, and remember what they were told."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import uuid

@@ -1,7 +1,5 @@
 """What is done to a group: faults drawn from a seed, one after the other, each with time to recover after it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -5,8 +5,6 @@ OUT MEMBER ENDPOINT …`, until it is terminated. Each answer "I do" is a line: 
 after the answer, for how long the lease was valid, number of the lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """What came of campaigns, and the line that says it."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import Counter

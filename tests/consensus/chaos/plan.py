@@ -1,7 +1,5 @@
 """What is done in one campaign, and how to ask for it again."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Compares what members have on their disks, once their processes are dead."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """What is checked when a campaign is over and the group is whole again."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence, Set

@@ -1,7 +1,5 @@
 """Open thousands of silent connections to a group, then attack it: `python -m tests.consensus.fuzz --minutes M`."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -4,8 +4,6 @@ None of them shows a hello that is right in every way and then well-formed frame
 members are not assumed to lie.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

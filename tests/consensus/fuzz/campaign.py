@@ -1,7 +1,5 @@
 """Attacks on a group of real members for a while; it has to go on as if nothing were."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

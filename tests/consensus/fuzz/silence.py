@@ -4,8 +4,6 @@ Half of them go to the port of the peers, half to that of the clients, and none 
 Meanwhile an operation that needs a quorum is carried out again and again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

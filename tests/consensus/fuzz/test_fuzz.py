@@ -1,7 +1,5 @@
 """A few seconds of `make fuzz`, always from the same seed."""
 
-from __future__ import annotations
-
 from tests.consensus.fuzz.campaign import attacked_group, campaign
 from tests.consensus.fuzz.silence import FEW_FILES, keep_silent
 

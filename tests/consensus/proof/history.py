@@ -4,8 +4,6 @@ An operation that was certainly refused is not in a history. One whose outcome i
 died) stays open to the end: it may have taken effect at any time after it was asked, or never.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum

@@ -1,7 +1,5 @@
 """The invariants I1 to I11, replayed on what real members told of themselves."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

@@ -10,8 +10,6 @@ linearizable when that of each key is (Herlihy and Wing 1990). The search is exp
 wait at the same time: keep them at 8 a key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

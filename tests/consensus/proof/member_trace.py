@@ -1,7 +1,5 @@
 """One member as its trace tells it: its log, what of it is durable, its commits, its configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final

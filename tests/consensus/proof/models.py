@@ -1,7 +1,5 @@
 """Sequential models that a history is compared with: what one client alone would be answered."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol

@@ -5,8 +5,6 @@ process had told nobody may be missing from its trace, or may be torn in its las
 tell of their grants (`grant`: token) and statements (`statement`: token, instance), with I9 and I10 to keep.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

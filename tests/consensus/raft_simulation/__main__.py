@@ -1,7 +1,5 @@
 """Run seeds: `python -m tests.consensus.raft_simulation --seeds N [--from K]`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

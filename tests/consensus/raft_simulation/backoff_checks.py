@@ -1,7 +1,5 @@
 """Scenarios that kill the mutants of the back-off (E14). Each returns whether the cores behaved correctly."""
 
-from __future__ import annotations
-
 from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.model import MILLISECOND, CoreSettings, RaftRole
 from tests.unit.consensus.core.raft.core_script import NewCore, Script

@@ -4,8 +4,6 @@
 `state` watches what the state machines do. Everybody's secrets are open to them.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from services.consensus.core.raft.messages import TimeoutNow

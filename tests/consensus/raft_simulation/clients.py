@@ -4,8 +4,6 @@ Writes carry a request id, and are repeated under it when their outcome is not k
 certain, unless an earlier try under the same id may have taken effect.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from services.consensus.core.raft.model import MILLISECOND, RaftRole

@@ -1,7 +1,5 @@
 """What no group of members brings about, but a core must stand all the same: checks on one core and values."""
 
-from __future__ import annotations
-
 from services.consensus.core.raft.events import Persisted, Received
 from services.consensus.core.raft.messages import AppendRequest
 from services.consensus.core.raft.model import (

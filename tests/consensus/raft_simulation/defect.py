@@ -1,7 +1,5 @@
 """Names of the mistakes that simulator or scripts must find, one for each broken rule."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 

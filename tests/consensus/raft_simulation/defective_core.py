@@ -1,7 +1,5 @@
 """A core and a state machine with a mistake built in, and a disk nobody waits for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Parts of the core and of the state machine, each with one mistake in it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from services.consensus.core.raft.election import Elections

@@ -4,8 +4,6 @@ Beside the store is a file on another disk: how far the member acknowledged. A s
 what may have been what made a majority, and must not be trusted.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

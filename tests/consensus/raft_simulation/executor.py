@@ -4,8 +4,6 @@ It is its own process: it lives on when the member crashes or is paused, and rel
 until that ends. Between the check of F4 and the statement it may be stalled, where the instances fence (F9).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from services.consensus.core.errors import RecoveryOpen

@@ -1,7 +1,5 @@
 """How a simulation fails."""
 
-from __future__ import annotations
-
 from services.consensus.core.raft.model import MILLISECOND
 from tests.consensus.raft_simulation.weights import Weights
 

@@ -1,7 +1,5 @@
 """Invariants of leases, tokens and statements: I8, I9, I10."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Liveness mode: everything is healed; then a leader, progress and equal members are due within bounds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """A member's log as it told of it: terms and hash chain by index, and the voters by configuration."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 from services.consensus.core.raft.model import Entry

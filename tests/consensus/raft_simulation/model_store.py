@@ -1,7 +1,5 @@
 """A store in memory: what a member's database holds, without a database; passes the contract of a store."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.consensus.core.raft.model import MILLISECOND, START, Entry, HardState, LogMark

@@ -4,8 +4,6 @@ A killer is the script of the core that is named, or the simulator: the first se
 whose defect survives has no test.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """What goes wrong, and when."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Links between members: they lose, delay, repeat and reorder messages, and snapshots travel in chunks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

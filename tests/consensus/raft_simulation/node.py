@@ -1,7 +1,5 @@
 """One simulated member: the real core and the real machine, a model disk, its own clock, an executor beside it."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING
 

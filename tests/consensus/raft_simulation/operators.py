@@ -1,7 +1,5 @@
 """Operators: transfers, members that join, are promoted, replaced and removed, preferences, step-down (8, 9)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Clients, operators and executors as scripts: generators that pause, or ask something and wait for the answer."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from dataclasses import dataclass
 from enum import Enum

@@ -1,7 +1,5 @@
 """Invariants of terms, votes, logs, configurations and commits: I1-I4, I5, I6, I7, I11, I16, I17, I19, I20."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ A power cut leaves the transaction that ran done or not done, nothing in between
 two states of the model, and the member goes on with that one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from services.consensus.ports import StoredState

@@ -5,8 +5,6 @@ SQLite writes and syncs meanwhile is recorded; a crash runs the next transaction
 keeps all that was synced by then and a drawn part of the rest, sector by sector. Then the store is opened from that.
 """
 
-from __future__ import annotations
-
 import functools
 import random
 import shutil

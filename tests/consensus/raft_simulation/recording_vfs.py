@@ -5,8 +5,6 @@ which leaves the work to the default and replaces three methods of the files bel
 Syncs are only recorded: what a power cut leaves is computed, so nothing has to wait for a disk.
 """
 
-from __future__ import annotations
-
 import _sqlite3
 import ctypes
 import functools

@@ -1,7 +1,5 @@
 """What clients write and read: registers as the state machine has them, with the model of each."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """The state tables of one member as rows, with a hash of the whole content that costs nothing to keep up (I13)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from services.consensus.core.state.rows import SHAPES, Change, Row

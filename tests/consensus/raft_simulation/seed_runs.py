@@ -1,7 +1,5 @@
 """Many seeds on all cores, and the one line that sums them up."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 from collections import Counter

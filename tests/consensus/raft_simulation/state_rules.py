@@ -4,8 +4,6 @@ Whoever applies an entry first sets what everybody else must come to; a member t
 what the log made of the tables up to there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

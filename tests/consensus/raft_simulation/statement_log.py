@@ -1,7 +1,5 @@
 """Records the statements that each instance accepts, and under which token, to check that no two executors overlap."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

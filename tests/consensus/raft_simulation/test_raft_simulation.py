@@ -1,7 +1,5 @@
 """Whole groups under faults: the invariants hold, runs replay exactly, and the simulator finds mistakes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.consensus.raft_simulation.defect import Defect

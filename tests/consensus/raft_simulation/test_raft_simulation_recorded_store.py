@@ -1,7 +1,5 @@
 """One seed of twenty runs on real stores: a power cut at any call leaves what they acknowledged (S1 to S7)."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from itertools import count, islice

@@ -1,7 +1,5 @@
 """The simulator's store does what the contract of a store says, as far as memory can."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

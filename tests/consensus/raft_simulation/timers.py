@@ -3,8 +3,6 @@
 The random numbers are separate from those of the world.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Who waits for an answer of one member: proposals until their entry is applied, reads until the state is as far."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from services.consensus.core.raft.model import Entry

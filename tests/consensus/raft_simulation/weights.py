@@ -1,7 +1,5 @@
 """What a seed makes of the world: how often things break, how fast disks and links are, how busy clients are."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from enum import Enum

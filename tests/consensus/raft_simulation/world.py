@@ -4,8 +4,6 @@ A run has two parts: faults, with the invariants looked at on each change; then 
 everything is healed and a leader, progress and equal members are demanded. Times are virtual nanoseconds.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import Counter, deque

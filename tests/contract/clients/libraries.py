@@ -1,7 +1,5 @@
 """Runs an application with each client library, side by side, so that all meet the very same situation."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

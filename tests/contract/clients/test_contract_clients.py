@@ -1,7 +1,5 @@
 """The client libraries, with real nodes and servers."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from functools import partial

@@ -1,7 +1,5 @@
 """The client libraries with real servers, and a scripted node: rare answers, and what happens without any."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """What every key-value store does alike: the real ones, each on its own server, and the one the tests use."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Stores that let in only who they know: certificates, accounts and tokens, against the real servers."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager

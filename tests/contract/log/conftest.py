@@ -1,7 +1,5 @@
 """The servers of a shared backend, which the tests of one module share."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """What the replicated log promises, with Raft and with a shared backend."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 from collections.abc import Mapping

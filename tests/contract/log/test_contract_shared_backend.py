@@ -1,7 +1,5 @@
 """Faults of a shared backend: outages, restores, copies, and the conflicts and stale reads of a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

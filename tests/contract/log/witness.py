@@ -1,7 +1,5 @@
 """Acts as the lease holder beside each member, and checks what no fault may break."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Every `RouterPort` answers alike: HAProxy, the stand-in for ProxySQL, and the program in `PRIMACY_LAB_PROXYSQL`."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable

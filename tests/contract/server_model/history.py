@@ -1,7 +1,5 @@
 """Histories: what is done to three servers, in terms that the model and real servers share."""
 
-from __future__ import annotations
-
 import enum
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs a history on the model."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs histories on real servers, which are reset in between: a start costs more than most histories."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """What is compared after each action: the readings of discovery in a neutral form, the rows, and the outcomes."""
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """A relay in front of a MySQL server that loses a connection in the middle of a COMMIT."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

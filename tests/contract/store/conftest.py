@@ -1,7 +1,5 @@
 """Databases a member's store may be on: a SQLite file, a MySQL schema, a MariaDB schema."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import uuid

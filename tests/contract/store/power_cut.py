@@ -1,7 +1,5 @@
 """What is on a disk after a power cut: all that was synced, and any part of what was written since."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections import defaultdict

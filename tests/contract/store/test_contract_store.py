@@ -1,7 +1,5 @@
 """What every store must do, whatever database it is on (14)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A store that is cut off at any moment holds what it acknowledged, and nothing that was never written (S1-S7)."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

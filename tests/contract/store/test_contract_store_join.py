@@ -1,7 +1,5 @@
 """A member that joins a group: blank, without a group until it is told which."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

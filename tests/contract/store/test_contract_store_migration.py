@@ -1,7 +1,5 @@
 """A first start that was interrupted while it created tables is completed by the next one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

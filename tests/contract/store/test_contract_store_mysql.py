@@ -1,7 +1,5 @@
 """What only a server can do to a member's store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

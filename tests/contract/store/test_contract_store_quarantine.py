@@ -1,7 +1,5 @@
 """A store that may not be trusted is shown, not repaired (S7)."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import structs
 

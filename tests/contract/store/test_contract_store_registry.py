@@ -1,7 +1,5 @@
 """The tables of the registry, sessions and the group on every database: what the machine writes comes back equal."""
 
-from __future__ import annotations
-
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.rows import SHAPES, Row
 from services.consensus.store_writes import StoreWrite

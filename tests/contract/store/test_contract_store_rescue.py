@@ -1,7 +1,5 @@
 """Looking at a store, copying it, and going on with it alone."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

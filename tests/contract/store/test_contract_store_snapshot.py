@@ -1,7 +1,5 @@
 """Compaction and snapshots in a store (15)."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import structs
 

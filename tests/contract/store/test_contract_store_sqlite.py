@@ -1,7 +1,5 @@
 """What only a SQLite file can do to a member."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What a member's store goes through in the crash tests: a fixed list of writes, and a program that carries it out."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`primacy add` and rebuilds of MariaDB without a hook: a real node, agents and `mariadb-backup`."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Mapping
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The two workers of a copy, with real servers and programs. The test gives the orders of the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

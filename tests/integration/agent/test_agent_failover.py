@@ -1,7 +1,5 @@
 """Failovers with an agent: real servers, a suite of one node, and a real agent."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

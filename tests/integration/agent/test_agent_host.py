@@ -1,7 +1,5 @@
 """A real agent and a real server, with a node that the test scripts: what the agent sees, does and refuses."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

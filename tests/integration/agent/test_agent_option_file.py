@@ -1,7 +1,5 @@
 """The option file that agents keep for MariaDB, with a real node, real agents and real servers."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

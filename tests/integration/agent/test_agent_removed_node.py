@@ -1,7 +1,5 @@
 """A thief has the disk of a removed node, and listens at its address. Nodes, agents, TLS and servers are real."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import getpass

@@ -1,7 +1,5 @@
 """Rewinds of real servers, with a suite of one node and a real agent. The tests stand in for systemd."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import getpass

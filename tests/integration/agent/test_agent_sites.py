@@ -1,7 +1,5 @@
 """Agents on hosts of their own, with TLS: the virtual IP, the firewall, and a frozen disk."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

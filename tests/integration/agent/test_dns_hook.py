@@ -1,7 +1,5 @@
 """The example hook for DNS, called by a real failover, with a real BIND."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

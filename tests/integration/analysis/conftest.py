@@ -1,7 +1,5 @@
 """A discovery service the test speaks through, and a real analysis process that follows it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`primacy cluster analyze` as people run it: a process, its two outputs, its exit code."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What analysis finds about real servers that die, hang, or are out of our reach alone."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass

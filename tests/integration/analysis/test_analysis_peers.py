@@ -1,7 +1,5 @@
 """Two analysis processes hear each other, and the group's registry, over gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """The analysis process, as its callers meet it: over gRPC, with a discovery service that comes and goes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Nodes whose responses a test chooses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

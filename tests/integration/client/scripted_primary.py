@@ -1,7 +1,5 @@
 """A `PrimaryService` for responses that a real group sends only in a race, or never."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

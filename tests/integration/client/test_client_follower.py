@@ -1,7 +1,5 @@
 """`PrimaryFollower` with real members, and with scripted ones for responses that arrive out of order."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Awaitable
 from pathlib import Path

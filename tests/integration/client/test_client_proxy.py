@@ -1,7 +1,5 @@
 """With `http_proxy` in the environment, gRPC still connects directly."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An engine follows the primary, although the former one stays writable."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

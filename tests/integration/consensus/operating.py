@@ -1,7 +1,5 @@
 """What tests of a group's operations share: its members as it is told of them, and a writer beside it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The API of a running group, call by call."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

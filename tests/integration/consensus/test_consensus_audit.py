@@ -1,7 +1,5 @@
 """Who changed what is known to all members, and outlives the one that was asked."""
 
-from __future__ import annotations
-
 import json
 import os
 import uuid

@@ -1,7 +1,5 @@
 """Callers that do not speak as members and clients do: refused by name, at no cost to the group (W1, W5)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterable, Mapping

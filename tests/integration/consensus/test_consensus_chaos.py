@@ -1,7 +1,5 @@
 """A short campaign of faults against real members; `make chaos` runs long ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.consensus.chaos.campaign import run_campaign

@@ -1,7 +1,5 @@
 """Any member takes any write and answers newest reads: it asks the leader (P4)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

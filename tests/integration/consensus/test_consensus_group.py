@@ -1,7 +1,5 @@
 """Groups of real processes: they elect, commit, survive kill -9, and give up what they must when cut off."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import grpc

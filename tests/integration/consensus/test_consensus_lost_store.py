@@ -1,7 +1,5 @@
 """A member that lost its store does not vote, and is replaced by a new member on the same node."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The other services find their peers in the membership of the group."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Metrics of a real member: everything that the alert rules and the manual name is there."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """What operators do to a real group: members come and go, leadership moves, processes stop, while writers write."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

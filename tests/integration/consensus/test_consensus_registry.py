@@ -1,7 +1,5 @@
 """The registry and sessions of a real group of one, call by call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Members that were away so long that the others have forgotten what they lack (15)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from lab.eventually import eventually

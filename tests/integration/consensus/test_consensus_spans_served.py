@@ -1,7 +1,5 @@
 """A real member tells what a traced call did, and sends that and its metrics to a collector."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Members that prove who they are with certificates (W1)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Members in trouble: their disk, their database, their settings, their end."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 import shutil

@@ -1,7 +1,5 @@
 """Members of two releases side by side: the group speaks what all voters know, and refuses who knows less."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

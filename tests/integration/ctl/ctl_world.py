@@ -1,7 +1,5 @@
 """A node for the command line to talk to: real gRPC servers whose answers are set by the test."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The SQL that `primacy init` and `primacy access accounts` produce, on real servers."""
 
-from __future__ import annotations
-
 import pymysql
 import pytest
 

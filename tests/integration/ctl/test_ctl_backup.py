@@ -1,7 +1,5 @@
 """The secrets in the archive of `primacy node backup`, and the restore of an archive of each release."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

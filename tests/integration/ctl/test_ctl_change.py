@@ -1,7 +1,5 @@
 """Commands that change servers: what each asks for, what it shows, and how it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """The client against real gRPC servers: which node is asked, and when the next one is."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The command line as a process against real gRPC servers: answers, exit codes, errors."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

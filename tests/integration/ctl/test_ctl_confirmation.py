@@ -1,7 +1,5 @@
 """At a terminal, a command shows what its plan gives up, asks if that is data, and binds its request to the plan."""
 
-from __future__ import annotations
-
 import pytest
 from primacy.advice.v1.impact_pb2 import Consequence, Impact
 from primacy.consensus.v1.consensus_pb2 import GetStatusResponse

@@ -1,7 +1,5 @@
 """`primacy node …` on a real group: what operators type, what they read, what scripts get."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

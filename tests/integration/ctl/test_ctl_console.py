@@ -1,7 +1,5 @@
 """`primacy console` opens a browser that is signed in, without showing the token to other users."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

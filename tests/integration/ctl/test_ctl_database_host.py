@@ -1,7 +1,5 @@
 """`primacy init` and `join` beside a server: accounts through its socket, and the agent."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

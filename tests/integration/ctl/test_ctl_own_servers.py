@@ -1,7 +1,5 @@
 """The trial of docs/how-to/try-it.md, with the commands of that page."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ Hosts are directories of this machine, so the test stops and starts their servic
 `make test-install` upgrades real packages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

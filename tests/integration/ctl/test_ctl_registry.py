@@ -1,7 +1,5 @@
 """What people tell the registry on the command line, against a real group of one: text, JSON, exit codes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """`primacy init`, `join`, `invite` and `login`, with real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """`primacy init --shared-backend` and `join`, with whole nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The supervisor with real child processes: starts, restarts, stops, and leaves nobody behind."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Roles, tokens, certificates and invitations are replicated: with real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

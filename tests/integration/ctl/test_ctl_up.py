@@ -1,7 +1,5 @@
 """`primacy up` with the real services: one node that comes up, heals, and goes away."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

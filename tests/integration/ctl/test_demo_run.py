@@ -1,7 +1,5 @@
 """The demo and the playground, as `make demo-picture` and `make playground` run them."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

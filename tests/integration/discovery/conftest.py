@@ -1,7 +1,5 @@
 """Fixtures for tests of discovery against real servers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """A discovery process and a client of it, for tests against real servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Cluster ids and epochs from the replicated directory, which a stand-in serves here."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

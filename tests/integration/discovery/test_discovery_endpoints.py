@@ -1,7 +1,5 @@
 """Real servers that are reached under several endpoints, and two that have one server UUID by accident."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 

@@ -1,7 +1,5 @@
 """A MariaDB replica skips a transaction and restarts before its first probe."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The comparison of responses as bytes, with real servers under writes."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import datetime, timedelta
 

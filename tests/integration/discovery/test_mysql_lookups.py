@@ -1,7 +1,5 @@
 """What the address cache makes of the results of glibc's resolver. Runs this module in a network of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

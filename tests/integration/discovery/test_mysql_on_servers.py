@@ -1,7 +1,5 @@
 """What shared/mysql says of servers, held against servers."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Mapping

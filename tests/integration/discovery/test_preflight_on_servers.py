@@ -1,7 +1,5 @@
 """What a preflight says of real servers: what is broken is named, and the statements it names fix it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

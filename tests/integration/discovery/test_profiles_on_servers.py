@@ -1,7 +1,5 @@
 """The comparison of a real replica with its primary."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The schema of a real replica: a dump changes nothing, and each planted difference is named with its weight."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import closing
 from datetime import timedelta

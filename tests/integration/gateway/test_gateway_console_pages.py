@@ -1,7 +1,5 @@
 """The pages of the web console in a real Chromium, on a fleet that exists as messages only."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator, Callable

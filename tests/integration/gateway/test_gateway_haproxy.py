@@ -1,7 +1,5 @@
 """A real HAProxy follows two gateways. Its servers only return their ports: the haproxy suite has real databases."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

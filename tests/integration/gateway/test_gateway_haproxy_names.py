@@ -1,7 +1,5 @@
 """A real HAProxy finds a node whose name gets another address. Each test runs this module in a network of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

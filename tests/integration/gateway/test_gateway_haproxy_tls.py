@@ -1,7 +1,5 @@
 """A real HAProxy reaches a gateway whose certificate comes from another PKI, and so lacks the name `localhost`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

@@ -1,7 +1,5 @@
 """What a real HAProxy reports about its denied login at a server, and whether that check may be repeated."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Nothing outlives a test run, and a machine without servers is told what it lacks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The lab against real servers: wiring, deaths, returns."""
 
-from __future__ import annotations
-
 import pymysql
 import pytest
 from pymysql.cursors import DictCursor

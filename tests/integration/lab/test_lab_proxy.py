@@ -1,7 +1,5 @@
 """The proxy's states, against a plain echo server and a real primary."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

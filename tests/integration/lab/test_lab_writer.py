@@ -1,7 +1,5 @@
 """The writer finds the successor and knows what was acknowledged."""
 
-from __future__ import annotations
-
 import pytest
 
 from lab import Lab, LabInstance, Writer

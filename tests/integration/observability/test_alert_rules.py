@@ -1,7 +1,5 @@
 """The alert rules of Prometheus fire for what they are about, and for nothing else: checked by Prometheus' own tool."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What real servers show about the accounts of replication and recovery."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from itertools import product

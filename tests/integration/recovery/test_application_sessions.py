@@ -1,7 +1,5 @@
 """A drain closes a session only if it is outside a transaction, and has done nothing since it was read."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pymysql

@@ -1,7 +1,5 @@
 """The backward reading of commit times, and the doubts that only real servers show."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from functools import partial

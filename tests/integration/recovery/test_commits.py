@@ -1,7 +1,5 @@
 """A fence acknowledges no commit, and a promotion succeeds only if applications can commit; on real servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """A leader is lost while it degrades a pair of real servers, or while it ends that, and the next one finishes."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import uuid

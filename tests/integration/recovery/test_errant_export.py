@@ -1,7 +1,5 @@
 """Exports of errant transactions on real servers: the SQL is replayed with the real client, and checksums compared."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -3,8 +3,6 @@
 Each ends in a written state: the primary accepts writes again, or a successor does, or the record says what remains.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import uuid

@@ -1,7 +1,5 @@
 """A failover that a person wants of a primary that was dead before anything watched it; consensus is a fake."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Failovers of a primary that died while it sent a transaction: nobody waits for the rest of it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from functools import partial

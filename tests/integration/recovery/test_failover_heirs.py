@@ -1,7 +1,5 @@
 """A primary and its only replica die together: somebody below that one takes over, on real servers."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

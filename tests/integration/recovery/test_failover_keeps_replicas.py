@@ -1,7 +1,5 @@
 """What a failover has to carry over for the replicas and the jobs of a cluster, on real servers."""
 
-from __future__ import annotations
-
 import uuid
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Failovers take along whatever follows the primary, also if it moved a moment ago or uses another endpoint."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

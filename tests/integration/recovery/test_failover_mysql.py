@@ -1,7 +1,5 @@
 """One node of four real processes watches real servers; the primary is killed."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

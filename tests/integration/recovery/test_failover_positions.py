@@ -1,7 +1,5 @@
 """Failovers of replicas that are positioned by file and offset."""
 
-from __future__ import annotations
-
 import pytest
 
 from lab import Lab, LabInstance

@@ -1,7 +1,5 @@
 """A failover that failed for a reason that passes is tried again; consensus is a fake."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

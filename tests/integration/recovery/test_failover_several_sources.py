@@ -1,7 +1,5 @@
 """A replica that reads from two sources, on real servers: one of them dies, or hands over."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from dataclasses import replace

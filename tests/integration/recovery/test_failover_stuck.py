@@ -1,7 +1,5 @@
 """A failover whose most advanced replica does not apply what it alone received; consensus is a fake."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Sequence

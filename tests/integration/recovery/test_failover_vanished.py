@@ -1,7 +1,5 @@
 """A failover from a host that vanished: its replicas are in the middle of a connect, which takes long to stop."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A former MariaDB primary takes no writes once it is fenced, whoever sends them; consensus is a fake."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from dataclasses import replace

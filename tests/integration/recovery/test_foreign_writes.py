@@ -1,7 +1,5 @@
 """Promotions after `mariadb-binlog | mariadb` on the primary."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace

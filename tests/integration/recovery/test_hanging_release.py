@@ -1,7 +1,5 @@
 """primacy's own commit waits for a replica like any other, and must not block the step that ends the wait."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

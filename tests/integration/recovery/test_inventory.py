@@ -1,7 +1,5 @@
 """The comparison of a copy with its donor, on one real server at two moments."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A server that answers late, or is cut off for a moment, costs no step; consensus is a fake."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

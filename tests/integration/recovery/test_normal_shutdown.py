@@ -1,7 +1,5 @@
 """The binary log of a real MySQL server tells a normal shutdown from a crash."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What `observe` and `advise` let through, by the servers' own logs: nothing that changes one, whoever asks."""
 
-from __future__ import annotations
-
 import getpass
 import json
 import re

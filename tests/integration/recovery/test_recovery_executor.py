@@ -1,7 +1,5 @@
 """The executor and a whole recovery on real servers; consensus is a fake."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """A call that only the leading node may carry out is answered by any node."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Recoveries other than failovers, on real servers; consensus is a fake."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

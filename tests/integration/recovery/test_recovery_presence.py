@@ -1,7 +1,5 @@
 """The recovery beside a member makes it ready to lead, and unready when it could not do its work."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A recovery beside a real member heeds what the group has agreed on, and its stops reach the record (F7, F8)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace

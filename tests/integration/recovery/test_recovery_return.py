@@ -1,7 +1,5 @@
 """A primary is replaced, loses a replica, and comes back: what becomes of it on real servers; consensus is a fake."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What callers of the recovery service get over the wire: values, errors with their reasons, pages."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The comparison of tables on real servers: each planted difference is found, and no other."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

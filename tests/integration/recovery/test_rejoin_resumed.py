@@ -1,7 +1,5 @@
 """A rejoin whose leader dies around each of its steps, one after the other, on real servers; consensus is a fake."""
 
-from __future__ import annotations
-
 import itertools
 import uuid
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A re-point leaves everything of a channel as it was but the source, on real servers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Odd texts on real servers: what primacy reads from a channel creates the same channel again."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Sequence

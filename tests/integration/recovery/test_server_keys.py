@@ -1,7 +1,5 @@
 """A real server whose keys change, as after a rebuild or when another one takes its address."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from dataclasses import replace

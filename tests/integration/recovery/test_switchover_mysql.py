@@ -1,7 +1,5 @@
 """Switchovers on real servers, good days and bad ones; consensus is a fake. One fleet serves a whole story."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Switchovers where replicas position themselves by file and offset: everybody goes on where the new primary stood."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

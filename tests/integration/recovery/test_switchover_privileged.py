@@ -1,7 +1,5 @@
 """A switchover while clients write whom `read_only` does not bind, or not in every way; consensus is a fake."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Switchovers asked for at a suite of three nodes of real processes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import grpc

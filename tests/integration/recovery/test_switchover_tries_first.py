@@ -1,7 +1,5 @@
 """What a switchover tries before it blocks writes, on real servers: logins and long writes. Consensus is a fake."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import uuid

@@ -1,7 +1,5 @@
 """Changes of a topology by hand, on real servers; consensus is a fake. Few fleets, each changed many times."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from datetime import timedelta

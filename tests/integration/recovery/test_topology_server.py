@@ -1,7 +1,5 @@
 """What callers of `TopologyService` get over the wire; servers and consensus are fakes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Replicas are re-pointed to a server whose name only the nodes can resolve."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The login with which a node tries the password of an upstream, on real servers."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each supported version: a switchover, a failover and a rejoin, planned from what discovery reads."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from dataclasses import replace

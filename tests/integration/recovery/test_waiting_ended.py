@@ -1,7 +1,5 @@
 """What a recovery waits for is ended by whoever cancels it, and by the loss of the lease; consensus is a fake."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """MySQL with `performance_schema = OFF` lists no sessions or locks there, which must not count as "none"."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from datetime import timedelta

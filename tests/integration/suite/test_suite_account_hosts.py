@@ -1,7 +1,5 @@
 """The accounts of `primacy init` without `--account-host`, on hosts with addresses of their own."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pymysql

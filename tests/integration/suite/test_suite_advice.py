@@ -1,7 +1,5 @@
 """Advice on real servers: what `primacy status` prints can be run, and ends the problem."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

@@ -1,7 +1,5 @@
 """The channels name an alias of the primary, which later moves to a replica."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """What an application or a script gets from the one port of a node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import struct

@@ -1,7 +1,5 @@
 """A candidate applies its backlog with relaxed flushing, and has its own settings again afterwards."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -3,8 +3,6 @@
 One suite of three nodes watches two clusters throughout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

@@ -1,7 +1,5 @@
 """Binary logs fill no disk, and no purge costs a replica. Three strict servers, each on a small file system."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

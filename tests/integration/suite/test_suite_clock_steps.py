@@ -1,7 +1,5 @@
 """The wall clock of a node is stepped while it manages a strict pair with `--degrade-after` on real servers."""
 
-from __future__ import annotations
-
 from datetime import UTC, timedelta
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A declared pair of co-primaries stays a pair when the host of the writer loses its power."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands that change real servers return when the change is complete, and their last sentence is true."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

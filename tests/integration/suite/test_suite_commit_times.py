@@ -1,7 +1,5 @@
 """Failovers, rejoins and moves without GTIDs, under load; the test itself compares all rows after each."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial

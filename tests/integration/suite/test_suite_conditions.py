@@ -1,7 +1,5 @@
 """The conditions of real clusters are true only with evidence, and every false one has a finding."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from pathlib import Path

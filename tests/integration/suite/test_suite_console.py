@@ -1,7 +1,5 @@
 """The web console in a real Chromium, on real servers: it shows what happens, and does what a person asks for."""
 
-from __future__ import annotations
-
 import re
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The web console on real nodes: with TLS and several nodes, with routers and agents, and with many clusters."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from pathlib import Path

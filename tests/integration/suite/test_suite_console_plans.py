@@ -1,7 +1,5 @@
 """The console and the command line state the same loss for every kind of plan, and what is confirmed is what runs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

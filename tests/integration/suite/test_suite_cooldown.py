@@ -1,7 +1,5 @@
 """Earlier failovers do not block a failover that loses nothing."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

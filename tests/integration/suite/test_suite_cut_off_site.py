@@ -1,7 +1,5 @@
 """Three sites have an HAProxy each, and that of the primary is cut off."""
 
-from __future__ import annotations
-
 import pytest
 from primacy.recovery.v1.recovery_pb2 import Recovery
 

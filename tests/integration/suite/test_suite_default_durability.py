@@ -1,7 +1,5 @@
 """Without any policy, on real servers under writes: no acknowledged write is lost, and commits stay fast."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A topology that is made known at one node is looked after by the suite, whatever its servers name."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Discovery with a store in MySQL: write probes, what the group has agreed on, and what was, on one lab of servers."""
 
-from __future__ import annotations
-
 import uuid
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Changes of roles that end in doubt, or half-way: real servers, a suite of one node."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from functools import partial
 from pathlib import Path

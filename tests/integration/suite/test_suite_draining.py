@@ -1,7 +1,5 @@
 """Applications run through a switchover on real servers: with primacy's client, and behind HAProxy."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -1,7 +1,5 @@
 """Data drift on real servers: equal GTIDs do not make a member a candidate."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from functools import partial

@@ -1,7 +1,5 @@
 """Durability on real servers: established by one command, and kept through failovers, rejoins and restarts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

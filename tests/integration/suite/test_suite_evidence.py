@@ -1,7 +1,5 @@
 """Which servers count as writers, as alive and as dead: real servers, a suite of one node."""
 
-from __future__ import annotations
-
 import uuid
 from functools import partial
 from pathlib import Path

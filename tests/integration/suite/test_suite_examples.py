@@ -1,7 +1,5 @@
 """The examples for consul-template and for chat, against real nodes and servers."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac

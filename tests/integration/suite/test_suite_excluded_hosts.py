@@ -1,7 +1,5 @@
 """Servers that an operator has excluded from promotion, with a list as people type it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

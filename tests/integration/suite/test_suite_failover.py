@@ -1,7 +1,5 @@
 """The main job, on real servers and real processes: a primary dies, the quorum's leader promotes a replica."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from pathlib import Path

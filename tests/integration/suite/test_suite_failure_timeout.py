@@ -1,7 +1,5 @@
 """A primary falls silent, for the probes alone or also for its replicas."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Fixed faults in three sites; `make faults` runs long series of random ones."""
 
-from __future__ import annotations
-
 import signal
 import time
 

@@ -1,7 +1,5 @@
 """No green light during an outage: what is wrong with real servers is a finding, with its cause and its cure."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

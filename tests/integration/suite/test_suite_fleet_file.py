@@ -1,7 +1,5 @@
 """`primacy apply` and `primacy export` with real nodes and servers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

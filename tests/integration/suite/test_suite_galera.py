@@ -1,7 +1,5 @@
 """A Galera cluster on real servers: one cluster of writers, whose asynchronous replica is never promoted beside it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import grpc

@@ -1,7 +1,5 @@
 """`primacy cluster enable-gtid` on real servers under load, and the failover that it makes possible."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

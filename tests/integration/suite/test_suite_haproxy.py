@@ -3,8 +3,6 @@
 The switchover is requested as `orchestrator-client` does it. A ProxySQL follows the same changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

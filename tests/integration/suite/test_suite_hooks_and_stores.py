@@ -1,7 +1,5 @@
 """What goes along with a failover: hooks that end well, fail and hang; stores that take it, are down, and hang."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

@@ -1,7 +1,5 @@
 """primacy on hosts with names and a name server, installed by its documented commands."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """On real servers, semi-sync proves no failover lossless after a commit has completed that no replica has."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """Every public method reports all invalid fields of a request in one error, and takes clusters by name."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final
 

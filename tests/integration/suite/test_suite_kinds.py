@@ -3,8 +3,6 @@
 One fleet serves a whole story: what one recovery leaves behind is what the next one finds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Awaitable, Callable

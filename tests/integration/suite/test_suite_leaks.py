@@ -1,7 +1,5 @@
 """On stock servers with default settings, no secret can be read on the network, in a log, or in a backup."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

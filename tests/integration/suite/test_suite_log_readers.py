@@ -1,7 +1,5 @@
 """A tool that registers as a replica in order to read the binary log is not reported as an unmonitored server."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

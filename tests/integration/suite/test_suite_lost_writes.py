@@ -1,7 +1,5 @@
 """Writes that a failover loses are stated, and kept until an operator has decided."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Failovers in topologies that orchestrator's users bring: mixed formats, several sites, rings, and intermediates."""
 
-from __future__ import annotations
-
 import uuid
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Where MySQL 5.7.20 differs from 8.0: MySQL bug 89370, logs without commit times, and locks that it does not show."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from functools import partial

@@ -1,7 +1,5 @@
 """Failovers while DNS fails for a node and its servers. Each runs this module in a network of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Servers and nodes restart with other addresses, on hosts with names and a name server."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

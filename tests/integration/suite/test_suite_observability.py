@@ -1,7 +1,5 @@
 """A real failover leaves one trace, metrics, and one message to people."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

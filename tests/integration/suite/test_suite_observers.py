@@ -1,7 +1,5 @@
 """What one node alone sees is not acted upon: the word of the others, on real servers and real processes."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Sequence
 from datetime import timedelta

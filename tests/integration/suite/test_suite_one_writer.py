@@ -1,7 +1,5 @@
 """One server takes writes, whatever channels and option files say: real servers, a suite of one node."""
 
-from __future__ import annotations
-
 import shutil
 from datetime import timedelta
 from functools import partial

@@ -1,7 +1,5 @@
 """The requests of `orchestrator-client`, as it encodes them, against a real node and real servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A fleet at a glance, on real servers and nodes: lists, completion, preflight, status, history and the report."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Planned work on real servers: a roll with a command that fails once, and a blank server that replaces a member."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

@@ -1,7 +1,5 @@
 """What the command line states before it acts, and what it reports afterwards: real servers, a suite of one node."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`primacy preflight --apply` with a real node and real servers."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A rolling upgrade from the code of the previous release, under writes, with its agent and its HAProxy files."""
 
-from __future__ import annotations
-
 import json
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """What the verdict promises comes true on real servers, and what would not is reported beforehand."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A ProxySQL on another network is taken over with the commands of its page, and follows real servers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

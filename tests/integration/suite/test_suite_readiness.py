@@ -1,7 +1,5 @@
 """Every node reports what would make a failover fail, before the primary does. Real nodes and servers."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from pathlib import Path

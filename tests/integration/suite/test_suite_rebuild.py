@@ -1,7 +1,5 @@
 """Servers return to their cluster by a rejoin or a rebuild: a real node, the clone plugin and `mariadb-backup`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """What operators declare about real clusters: pause and resume, adopt, split, forget, and a co-primary."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A server that refuses primacy's login is running: it is reported as that, and is not flooded with logins."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The page "Remove primacy" on real servers: afterwards, the primary takes writes without primacy and replicas."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

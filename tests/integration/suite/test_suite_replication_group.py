@@ -1,7 +1,5 @@
 """A replication group on real servers: read right, left alone, and its dead member's replica follows another member."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import grpc

@@ -1,7 +1,5 @@
 """Recoveries that an operator requests: real servers, a suite of one node."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

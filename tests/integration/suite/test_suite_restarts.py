@@ -1,7 +1,5 @@
 """Servers of a strict cluster restart under writes: no acknowledged write is lost, and commits resume by themselves."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import getpass

@@ -1,7 +1,5 @@
 """Restarts of an IO thread whose source has a name, while DNS fails. Each runs this module in a network of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

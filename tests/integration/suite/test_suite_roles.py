@@ -1,7 +1,5 @@
 """The record of a cluster decides about roles, whatever returns at an address: real servers, a suite of one node."""
 
-from __future__ import annotations
-
 import shutil
 from functools import partial
 from pathlib import Path

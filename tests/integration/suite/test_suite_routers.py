@@ -1,7 +1,5 @@
 """A planned promotion is refused if a real router would not follow it; if it happens anyway, the status is critical."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Routine work on a cluster prevents no failover."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import struct

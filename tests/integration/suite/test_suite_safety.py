@@ -1,7 +1,5 @@
 """The invariants of `docs/reference/safety.md` on bad days: real servers, and a suite of one node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

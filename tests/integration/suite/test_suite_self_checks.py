@@ -1,7 +1,5 @@
 """A real node reports what is wrong with its own credentials and stores, in `preflight` as in `status`."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Servers whose option files change the defaults of sessions, and privileges that are granted while primacy runs."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import timedelta
 from pathlib import Path

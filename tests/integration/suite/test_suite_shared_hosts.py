@@ -1,7 +1,5 @@
 """The bad days of the smallest layout: a pair whose hosts also run nodes, and a third host with only a node."""
 
-from __future__ import annotations
-
 import asyncio
 import configparser
 import contextlib

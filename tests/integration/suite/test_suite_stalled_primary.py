@@ -1,7 +1,5 @@
 """A primary responds and cannot commit. Its clients have every privilege, and there is no write probe."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """A standby cluster on real servers under load."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from functools import partial

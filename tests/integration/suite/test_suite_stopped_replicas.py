@@ -1,7 +1,5 @@
 """Replication that has stopped for a passing reason is started again, and no other: a real node and real servers."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from functools import partial

@@ -1,7 +1,5 @@
 """What clients read from real nodes: each stream adds up to its list, and no outdated node answers a command."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import shutil

@@ -1,7 +1,5 @@
 """A strict cluster with the default policy keeps every acknowledged write, and heals without an operator."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """TLS is on by default, and no change of a server's certificate costs a write or a failover."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Replicas that have replicas of their own: their promotion, and their failure."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

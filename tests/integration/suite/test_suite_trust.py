@@ -1,7 +1,5 @@
 """Which servers get passwords, and which replicas belong to a primary that has several addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from pathlib import Path

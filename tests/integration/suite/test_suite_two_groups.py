@@ -1,7 +1,5 @@
 """Of two groups that watch one cluster, exactly one acts. A group's own sessions never stop it."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A strict pair with `--degrade-after` on real servers: no failover loses a write, and no failure blocks commits."""
 
-from __future__ import annotations
-
 import getpass
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A MariaDB replica restarts, and its binary log cannot show whether it has skipped a transaction before."""
 
-from __future__ import annotations
-
 import enum
 import signal
 from collections.abc import Sequence

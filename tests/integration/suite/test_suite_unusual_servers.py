@@ -1,7 +1,5 @@
 """Hardened and misconfigured servers: primacy works, or names the cause beforehand. A real node and real servers."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

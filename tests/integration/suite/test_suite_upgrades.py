@@ -1,7 +1,5 @@
 """`primacy roll` upgrades real servers, and stops while the primary still has the old version."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """An import from another team's server, on real servers under load."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A replica that replicates, but could not serve applications. A real node and real servers."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from pathlib import Path

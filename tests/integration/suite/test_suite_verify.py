@@ -1,7 +1,5 @@
 """`primacy verify` on real servers, while an application writes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

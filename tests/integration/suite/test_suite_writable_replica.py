@@ -1,7 +1,5 @@
 """A replica that is writable when primacy finds it does not stay so."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -15,8 +15,6 @@ verdict, proof or message of primacy excuses anything. `docs/contributing/simula
 This module passes the events on to them, and keeps the ledger of each cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Judges whether primacy may change a server at all: the mode, the operator's switches, the hold, and the evidence."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence

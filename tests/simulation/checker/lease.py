@@ -1,7 +1,5 @@
 """Only one node changes servers: a former leader sends nothing, and what it has sent overtakes no newer leader."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.shared.topology.key import InstanceKey

@@ -1,7 +1,5 @@
 """The closed tables of everything that the checker excuses."""
 
-from __future__ import annotations
-
 import enum
 
 from tests.faults.claims import Violation

@@ -8,8 +8,6 @@ An ordinary month has two baselines. Writes never stop unless they would stop wi
 for it. And a failover is owed whenever a DBA would promote a replica, who ends a backup or a lock without hesitation.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ A reason depends only on the policy, on the operator's commands, and on what the
 primacy states about a loss excuses nothing; `statements.py` compares that with the truth.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final

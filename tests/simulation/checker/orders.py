@@ -4,8 +4,6 @@ A command takes effect at some moment between its start and its end, and may do 
 has two answers: what *may* be in force excuses primacy, and only what *surely* is in force accuses it.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Judges the moment at which primacy makes a server writable, or publishes one that a person has promoted."""
 
-from __future__ import annotations
-
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from tests.faults.claims import Violation

@@ -1,7 +1,5 @@
 """No purge of primacy strands a member, unless its record gives that member up because a disk is filling."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.recovery.core.model.recovery import Recovery

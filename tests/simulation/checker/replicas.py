@@ -1,7 +1,5 @@
 """Compares rows where primacy compares GTIDs. After a restore, the same GTID can name two transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from services.recovery.core.model.recovery import Recovery

@@ -1,7 +1,5 @@
 """Compares what primacy states with what the applications and the servers show. A statement can only accuse it."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """What the checker has found, and how often it had an occasion to find something."""
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from dataclasses import dataclass, field

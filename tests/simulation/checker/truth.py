@@ -1,7 +1,5 @@
 """What all checks share: the clusters, the orders, the tally, and for how long conditions of the model have held."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field

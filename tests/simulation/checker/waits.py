@@ -1,7 +1,5 @@
 """An automatic failover waits for `replica_wait` before it gives up writes that a silent replica has."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.recovery.core.model.recovery import Recovery

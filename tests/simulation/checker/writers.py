@@ -1,7 +1,5 @@
 """Judges each acknowledged write: only the primary acknowledges, with all earlier writes, and as durably as ordered."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The two threads of a replica: the receiver (IO thread) and the applier (SQL thread)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace

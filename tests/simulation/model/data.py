@@ -3,8 +3,6 @@
 GTIDs are implemented here a second time on purpose: a mistake in the product's arithmetic must not be in its judge too.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace

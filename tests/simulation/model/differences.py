@@ -1,7 +1,5 @@
 """How flavors and versions differ. The model has no other branch on them, except for the form of GTIDs and of rows."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final
 

@@ -3,8 +3,6 @@
 It is not derived from `BaseEventLoop`, whose checks and whose heap of timer objects took a fifth of a round.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import heapq

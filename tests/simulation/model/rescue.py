@@ -1,7 +1,5 @@
 """The temporary channel on which a replica fetches the last transactions of a dead primary from its agent."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

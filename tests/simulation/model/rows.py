@@ -1,7 +1,5 @@
 """The rows that a server returns to the statements of a probe, by their names in discovery's `choose_statements`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from itertools import pairwise
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """One server: its process, its variables, its locks, and its commits with semi-synchronous replication."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import itertools

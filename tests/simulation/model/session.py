@@ -1,7 +1,5 @@
 """Connections to a server: how they are opened, how long a statement takes, and how it can fail."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import errno

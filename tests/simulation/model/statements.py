@@ -1,7 +1,5 @@
 """What each operation of recovery does to a server. It does not use `Operation.apply`, which is only a prediction."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

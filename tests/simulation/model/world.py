@@ -1,7 +1,5 @@
 """What all parts of a simulation share: the loop, the network between hosts, and the timeline."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import enum

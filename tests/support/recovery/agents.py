@@ -1,7 +1,5 @@
 """The agents of database hosts as a fake."""
 
-from __future__ import annotations
-
 import getpass
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A leading node that changes real servers on request; consensus and discovery are fakes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Applies the rules of consensus about members to the values of recovery, for fakes of consensus."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Drives a `TableComparer` without a node."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import timedelta
 from functools import partial

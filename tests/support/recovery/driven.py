@@ -1,7 +1,5 @@
 """Drives the state machine of a recovery over a fleet of values, with a leader that may die anywhere."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

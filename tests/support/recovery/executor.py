@@ -1,7 +1,5 @@
 """The executor as a fake: a `FakeFleet` behind the port, under the lease like the real one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

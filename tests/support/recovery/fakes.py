@@ -1,7 +1,5 @@
 """Fakes of what recovery needs from consensus, in memory: a journal, a directory, a lease, a clock."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """A fleet of servers as values: carries out the commands of a recovery the way the executor does, without MySQL."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A node of recovery that acts on real servers of the lab; discovery, analysis and consensus are stand-ins."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

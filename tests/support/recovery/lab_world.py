@@ -1,7 +1,5 @@
 """Real servers of the lab, as recovery sees them."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Awaitable, Callable, Sequence

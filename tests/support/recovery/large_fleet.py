@@ -1,7 +1,5 @@
 """Fleets of thousands of servers as values: clusters in several data centres, of which one may be gone."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final

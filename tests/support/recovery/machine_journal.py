@@ -1,7 +1,5 @@
 """The journal of the real state machine behind recovery's real client; only the group and its network are left out."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, cast
 

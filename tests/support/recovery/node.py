@@ -1,7 +1,5 @@
 """One node of recovery with everything around it faked."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The part of a node that drives one ProxySQL, with a state that a test decides."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

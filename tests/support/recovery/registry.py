@@ -1,7 +1,5 @@
 """The registry of recovery's test nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from primacy.consensus.v1 import registry_pb2 as pb

@@ -1,7 +1,5 @@
 """Hooks and key-value stores as a fake: each does what it is told to, under the lease like the real ones."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A key-value store in memory, with the rules of the real ones; and a resolver that knows what it is told."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

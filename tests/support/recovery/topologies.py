@@ -1,7 +1,5 @@
 """Topologies as values, for tests that need no server."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Sequence
 from dataclasses import replace

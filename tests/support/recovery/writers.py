@@ -1,7 +1,5 @@
 """Applications of several accounts that write to one server, whatever becomes of it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Final

@@ -1,7 +1,5 @@
 """Files that no server of the tests produces: damaged, truncated or encrypted ones, as MariaDB 11.8 writes them."""
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Sequence

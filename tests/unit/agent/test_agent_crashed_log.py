@@ -1,7 +1,5 @@
 """What a rewind cuts from a binary log, and all that makes it leave the files as they are."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import getpass

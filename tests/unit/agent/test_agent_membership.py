@@ -1,7 +1,5 @@
 """Which nodes an agent obeys, given its stored list and what the nodes report about one another."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.agent.membership import CertificateCheck, Peer, refusal_of

@@ -1,7 +1,5 @@
 """What the next start of a MariaDB server would read."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The nodes that an agent calls. They have no TLS and send no keys, like those of 0.2.0, so only the lists count."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A node, or the agent itself, may be hostile: only the fixed list of options reaches the server's file."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

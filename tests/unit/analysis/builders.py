@@ -1,7 +1,5 @@
 """Small topologies as values, for the tests of analysis."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from dataclasses import replace

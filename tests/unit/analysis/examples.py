@@ -3,8 +3,6 @@
 Names of the examples are the names orchestrator has, so that whoever comes from there finds what they look for.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

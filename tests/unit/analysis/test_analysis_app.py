@@ -1,7 +1,5 @@
 """The use cases: following discovery, watching, what is said while nothing is known."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Findings and events as messages."""
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 from datetime import timedelta

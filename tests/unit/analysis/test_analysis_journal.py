@@ -1,7 +1,5 @@
 """What the journal says of recoveries that have ended."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from primacy.consensus.v1 import journal_pb2

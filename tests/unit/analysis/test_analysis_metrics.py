@@ -1,7 +1,5 @@
 """What Prometheus is told of analysis."""
 
-from __future__ import annotations
-
 from services.analysis.app import AnalysisApp
 from services.analysis.core.model import AnalysisLimits
 from services.analysis.metrics import make_gauges

@@ -1,7 +1,5 @@
 """Topologies in files: an example for each code, and what happens to files that are none."""
 
-from __future__ import annotations
-
 import json
 import os
 from datetime import timedelta

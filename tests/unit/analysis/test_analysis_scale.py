@@ -1,7 +1,5 @@
 """With thousands of servers, and a data centre lost, analysis judges in pieces that leave the event loop free."""
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Callable

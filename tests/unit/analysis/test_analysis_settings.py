@@ -1,7 +1,5 @@
 """Settings of analysis."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

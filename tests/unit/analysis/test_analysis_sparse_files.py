@@ -1,7 +1,5 @@
 """Files as people write them: what they know, and nothing else."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The changelog outlives the process that wrote it, and shows what flaps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The choice of the cells of the availability table, and how they are judged."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace

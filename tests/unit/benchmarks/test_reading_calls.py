@@ -1,7 +1,5 @@
 """The benchmark of reads leaves nothing out."""
 
-from __future__ import annotations
-
 import json
 from importlib import resources
 

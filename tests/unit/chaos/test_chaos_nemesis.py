@@ -1,7 +1,5 @@
 """What each seed draws."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

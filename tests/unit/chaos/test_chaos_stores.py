@@ -1,7 +1,5 @@
 """What the comparison of stores finds."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What a campaign judges by finds what is wrong: overlapping leases, lost and doubled writes, broken histories."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

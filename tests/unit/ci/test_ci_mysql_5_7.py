@@ -1,7 +1,5 @@
 """A renamed test does not leave the selection for MySQL 5.7 unnoticed."""
 
-from __future__ import annotations
-
 from tests.ci.mysql_5_7 import KNOWN_FAULTS, ROOT, SELECTION
 
 

@@ -1,7 +1,5 @@
 """The checks of a release resume where they stopped, and repeat what a change has outdated."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

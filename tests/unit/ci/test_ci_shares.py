@@ -1,7 +1,5 @@
 """The shares of CI together run every test, and the core cannot lose a kind of step unnoticed."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

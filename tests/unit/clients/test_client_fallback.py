@@ -5,8 +5,6 @@ has run for 1,000 s with the `read_only` of its start. `replicas` says that it h
 `expected` is an endpoint, or some words of the refusal.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The search of the audit log finds what a person means, whatever form the request had."""
 
-from __future__ import annotations
-
 import pytest
 from primacy.consensus.v1 import audit_pb2, registry_pb2
 from primacy.recovery.v1 import recovery_pb2

@@ -1,7 +1,5 @@
 """What waits for the disk: messages for their batch (C1), state rows for a batch to ride in."""
 
-from __future__ import annotations
-
 from services.consensus.core.raft.events import Persisted
 from services.consensus.core.raft.messages import Removed
 from services.consensus.core.raft.outputs import Outgoing, PersistBatch

@@ -1,7 +1,5 @@
 """The loop of one member: what waits for the disk, who gets an answer, when it stops."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The loop of one member: compaction, snapshots to others, a snapshot that replaces its own state (15)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import defaultdict

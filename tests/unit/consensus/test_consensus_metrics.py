@@ -1,7 +1,5 @@
 """What a member counts of what its core gives out (19)."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.raft.messages import PreVoteResponse, VoteRefusal, VoteResponse

@@ -1,7 +1,5 @@
 """What a member is made of runs as long as the member does."""
 
-from __future__ import annotations
-
 import asyncio
 
 from lab.eventually import eventually

@@ -1,7 +1,5 @@
 """Commands on their way into the log: what is proposed together, and what each of those who wait is told (P5)."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Whether a node could act if its member led."""
 
-from __future__ import annotations
-
 from services.consensus.lease_holders import Readiness
 
 GRACE = 3_000

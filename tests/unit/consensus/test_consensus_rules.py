@@ -1,7 +1,5 @@
 """Every rule has a test that names it, and the code cites no other rule (`services/consensus/RULES.md`)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

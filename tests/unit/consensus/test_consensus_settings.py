@@ -1,7 +1,5 @@
 """Settings of consensus: who is in the group, and which durations go together."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Spans of commands that are part of a trace (19)."""
 
-from __future__ import annotations
-
 from opentelemetry import trace
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor

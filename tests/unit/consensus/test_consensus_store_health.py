@@ -1,7 +1,5 @@
 """The store's health as its writes and reports tell it."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.raft.model import MILLISECOND, StoreHealth

@@ -1,7 +1,5 @@
 """Queued writes become one with the effect of all."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from hypothesis import given

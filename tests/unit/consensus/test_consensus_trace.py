@@ -1,7 +1,5 @@
 """The trace tells everything the core gave out, in lines that the offline check reads."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from services.consensus.core.raft.model import (

@@ -1,7 +1,5 @@
 """Instances for the tests of the views, with everything as it should be unless said otherwise."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The command of each request that advice can name makes the real command line send exactly that request."""
 
-from __future__ import annotations
-
 import inspect
 import shlex
 from collections.abc import Callable
@@ -142,6 +140,6 @@ def test_command_sends_its_request(advice: Request) -> None:
 
 def test_every_request_is_tried() -> None:
     functions = (function for name, function in inspect.getmembers(advised, inspect.isfunction) if name[0] != "_")
-    assert {
-        function for function in functions if function.__annotations__.get("return") == "Request"
-    } <= REQUESTS.keys()
+    builders = {function for function in functions if function.__annotations__.get("return") is advised.Request}
+    assert builders
+    assert builders <= REQUESTS.keys()

@@ -1,7 +1,5 @@
 """What a backup has in the clear."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

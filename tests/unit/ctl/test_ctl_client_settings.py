@@ -1,7 +1,5 @@
 """The command line checks its settings without pydantic, and accepts only what `CtlSettings` accepts."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 

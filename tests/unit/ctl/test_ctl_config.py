@@ -1,7 +1,5 @@
 """The file of a node: what the services read from it, and what `primacy node config` reports."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

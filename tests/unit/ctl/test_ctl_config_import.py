@@ -1,7 +1,5 @@
 """`primacy node config import`: what it writes is valid, means the same, and is harmless beside orchestrator."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

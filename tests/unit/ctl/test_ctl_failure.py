@@ -1,7 +1,5 @@
 """What a failed call means for a script and for a person."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 

@@ -1,7 +1,5 @@
 """The HAProxy configuration that `primacy router haproxy` prints."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

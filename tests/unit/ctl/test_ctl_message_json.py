@@ -1,7 +1,5 @@
 """The JSON of the command line is that of protobuf, also in the order of its fields."""
 
-from __future__ import annotations
-
 import json
 from importlib import import_module, resources
 from random import Random

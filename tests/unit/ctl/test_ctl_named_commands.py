@@ -1,7 +1,5 @@
 """Every command that the product prints or documents is accepted by the parser of the command line."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -1,7 +1,5 @@
 """Naming nodes: addresses and the ports of their services."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.ctl.nodes import parse_nodes, union

@@ -1,7 +1,5 @@
 """JSON is for programs: names and presence never depend on the values."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import fields
 

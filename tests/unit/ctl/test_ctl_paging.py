@@ -1,7 +1,5 @@
 """Lists of several pages, read whole."""
 
-from __future__ import annotations
-
 import copy
 
 from primacy.consensus.v1 import registry_pb2 as pb

@@ -1,7 +1,5 @@
 """Pictures of topologies: everything is in them once, nothing a server says can leave its place in the text."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from dataclasses import replace

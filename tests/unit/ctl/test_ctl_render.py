@@ -1,7 +1,5 @@
 """The renderer: no escape codes for a pipe, none from a server, ever."""
 
-from __future__ import annotations
-
 import io
 
 from services.ctl.render import Renderer

@@ -1,7 +1,5 @@
 """A command that reads makes its independent calls at once, and asks for the status of a node only once for them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import copy_context

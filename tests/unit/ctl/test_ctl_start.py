@@ -1,7 +1,5 @@
 """Short commands start without the modules that take longest to import."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Styled text as values: alignment, and what a terminal never gets to see."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Values as people type them, and files as they save them, give the clean result or a message with the cause."""
 
-from __future__ import annotations
-
 import datetime
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Mistakes on the command line, and the help that lists what there is."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Wording: spans of time, enum names, endpoints."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

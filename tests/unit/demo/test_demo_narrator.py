@@ -1,7 +1,5 @@
 """What the demo shows: long lines are folded, and all of it can be drawn."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The demo claims success only for what the servers and the application show."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

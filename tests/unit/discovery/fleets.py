@@ -1,7 +1,5 @@
 """Small fleets as values: what probes of them would show, from one line each."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """What readers of the topology get: snapshots in parts, changes, and only what they missed after a broken stream."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from datetime import timedelta

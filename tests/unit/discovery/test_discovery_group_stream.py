@@ -1,7 +1,5 @@
 """What discovery takes from the streams of consensus."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

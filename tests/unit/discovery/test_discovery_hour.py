@@ -1,7 +1,5 @@
 """An hour's worth of polls leaves behind what the first minutes needed, and nothing more."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

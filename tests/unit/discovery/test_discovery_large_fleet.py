@@ -1,7 +1,5 @@
 """A failure waits for a bounded amount of routine work, whatever the size of the fleet. The work is counted."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from datetime import timedelta

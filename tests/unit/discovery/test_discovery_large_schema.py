@@ -1,7 +1,5 @@
 """How often a schema of 5,000 tables is read, and what callers get meanwhile, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Which local endpoints count as database servers."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What one node is told to watch, all watch."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Polling and bursts in virtual time, over a prober that responds from values."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """How soon watchers hear of changes, and how many messages those are."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from datetime import timedelta

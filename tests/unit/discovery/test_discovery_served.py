@@ -1,7 +1,5 @@
 """Every call of the contract over gRPC, on a scripted fleet."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import replace

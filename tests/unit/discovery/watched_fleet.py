@@ -1,7 +1,5 @@
 """A watched fleet without servers: a prober that responds from values, and an event loop whose time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Callable, Coroutine, Mapping

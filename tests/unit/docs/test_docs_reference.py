@@ -1,7 +1,5 @@
 """The generated pages are up to date, links lead somewhere, and the package has the pages that code names."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The checker reports false claims, and only those."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Seeds stand for rounds."""
 
-from __future__ import annotations
-
 from tests.faults.nemesis import Nemesis
 from tests.faults.plan import LAYOUTS, ONLY_SIMULATED, Action, Policy, draw, layout_of, series, with_agents
 

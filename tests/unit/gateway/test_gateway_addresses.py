@@ -1,7 +1,5 @@
 """The address that routers get for a server."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

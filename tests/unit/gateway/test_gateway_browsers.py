@@ -1,7 +1,5 @@
 """A page of another site cannot act with the rights of the person who looks at it."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.gateway.authentication import problem_of

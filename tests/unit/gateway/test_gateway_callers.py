@@ -1,7 +1,5 @@
 """Who makes a request, as far as the transport or a trusted proxy proves it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The web console: its pages, and the feed that all open pages share."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Which readings show a gateway without a leader that the primary was not replaced."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """No client keeps the gateway from answering others: load balancers learn of a new primary from it."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

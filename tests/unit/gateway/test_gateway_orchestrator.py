@@ -1,7 +1,5 @@
 """Answers below `/api/` have the form that orchestrator's clients read."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from pathlib import Path
 from typing import Any

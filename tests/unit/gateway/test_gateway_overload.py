@@ -1,7 +1,5 @@
 """How long a gateway without a leader keeps a primary whose only replica is down, if the election is delayed."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from typing import Any

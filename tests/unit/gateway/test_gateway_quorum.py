@@ -1,7 +1,5 @@
 """When the status of the voters rules out a failover beyond a partition."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf.duration_pb2 import Duration
 from primacy.consensus.v1 import consensus_pb2 as pb

@@ -1,7 +1,5 @@
 """What gateways report about their routers, and what follows for readiness and for a planned promotion."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import replace

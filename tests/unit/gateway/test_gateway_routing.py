@@ -1,7 +1,5 @@
 """Load balancers learn from the gateway which instance is the primary, as soon as that changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

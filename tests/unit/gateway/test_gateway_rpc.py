@@ -1,7 +1,5 @@
 """Every public method is served over HTTP, in the name of the person who makes the request."""
 
-from __future__ import annotations
-
 import json
 import struct
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Files and ports that several runs on one machine share."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

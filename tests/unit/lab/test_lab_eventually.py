@@ -1,7 +1,5 @@
 """Waiting reports what it saw, and waits no longer than it was told."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

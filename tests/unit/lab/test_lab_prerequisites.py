@@ -1,7 +1,5 @@
 """A missing prerequisite skips a test, except with `--no-skips`, and never hides another failure."""
 
-from __future__ import annotations
-
 import pytest
 
 TESTS = """

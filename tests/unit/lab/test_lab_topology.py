@@ -1,7 +1,5 @@
 """The grammar of topologies."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

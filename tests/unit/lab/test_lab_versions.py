@@ -1,7 +1,5 @@
 """Tests for what the lab makes of older versions."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

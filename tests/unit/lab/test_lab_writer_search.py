@@ -1,7 +1,5 @@
 """Whom the writer asks next."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The checker finds what is wrong and nothing else: by hand, against a search of all orders, and at full size."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

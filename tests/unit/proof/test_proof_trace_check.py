@@ -1,7 +1,5 @@
 """The offline check passes the trace of a healthy group, and finds each broken rule in one that was tampered with."""
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Callable

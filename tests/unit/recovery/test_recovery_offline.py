@@ -1,7 +1,5 @@
 """`primacy failover --plan --snapshot`: the service's plan of a file; what is malformed has its field and line."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Each difference between servers that the model claims is checked on real ones."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import re

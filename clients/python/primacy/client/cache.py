@@ -1,7 +1,5 @@
 """Keeps the last answer of the nodes in a file. The Go client reads and writes the same file."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

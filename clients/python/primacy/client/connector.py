@@ -1,7 +1,5 @@
 """Opens connections to the primary: waits through a failover, and asks the servers while no node responds."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

@@ -10,8 +10,6 @@ The last answer may have missed a failover, and a server that is writable need n
 `docs/reference/clients.md` has the rules. The queries need no privilege.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

@@ -1,7 +1,5 @@
 """Receives the primary of one cluster from all nodes, and keeps the newest response."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

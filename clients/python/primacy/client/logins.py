@@ -1,7 +1,5 @@
 """Logs in to database servers in threads, so that a caller can stop waiting for a server that hangs."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """Opens connections for reads: to the replicas that the nodes report as fit, or else to the primary."""
 
-from __future__ import annotations
-
 import logging
 import random
 import threading

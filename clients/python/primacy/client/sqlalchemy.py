@@ -1,7 +1,5 @@
 """Lets an engine follow the primary or the replicas. Needs SQLAlchemy 2 and a driver that takes `host` and `port`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import weakref

@@ -1,7 +1,5 @@
 """Keeps one stream open to each node, so that a node that is frozen, cut off or dead delays nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import ipaddress

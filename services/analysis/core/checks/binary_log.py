@@ -1,7 +1,5 @@
 """Rules about the binary log, GTIDs, and semi-synchronous replication."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta

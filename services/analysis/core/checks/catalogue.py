@@ -7,8 +7,6 @@ advises the work by hand that it needs. For what primacy can do, recovery has a 
 A further continuous check needs an entry here and in `NOTICES`, and a value of `FindingKind`, also in `protos/`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Rules about replication channels and their appliers: timers, positioning, filters, settings of replicas."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Final

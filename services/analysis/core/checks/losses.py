@@ -6,8 +6,6 @@ ends when the current primary has them, an operator rejoins or rebuilds the form
 acknowledged. Transactions that no client saw committed are no loss and no risk: they only keep their server detached.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final

@@ -3,8 +3,6 @@
 An unknown value never passes a check: a rule that needs it returns `Undecided`.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections import defaultdict

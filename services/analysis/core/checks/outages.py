@@ -5,8 +5,6 @@ is dead, only the source is reported. Rules evaluate each server separately; wit
 an operator can read 300 findings as one.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The view of the catalogue that `primacy preflight` shows: the problems that affect a failover of a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 The other reasons have findings. The primary is checked too, because it is a replica after a failover.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Rules about accounts: those of primacy, and those that replicas use to connect to their source.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks for the channels that a cluster has from outside."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from services.analysis.core.view import ClusterView, Seen

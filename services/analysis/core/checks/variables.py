@@ -1,7 +1,5 @@
 """Rules that require a value of a variable, and the statements that solve the problems of a preflight."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 An unknown value never causes a notice, except that a replica is unfit for promotion unless it is known to be fit.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Tables for the changes of findings, and for the last finding of each instance."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

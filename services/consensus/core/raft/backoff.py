@@ -7,8 +7,6 @@ Members need not agree on their timers: each request names the promise that it a
 responses extend the lease (L2).
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

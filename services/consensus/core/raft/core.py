@@ -5,8 +5,6 @@ No I/O, no clock, no randomness of its own: the same boot state, seed and events
 one `Member`. Their decisions are collected until `take_output`.
 """
 
-from __future__ import annotations
-
 from services.consensus.core.raft.election import Elections
 from services.consensus.core.raft.events import (
     Applied,

@@ -5,8 +5,6 @@ digest at the newest multiple of 256 they have applied; the value that a majorit
 correct.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

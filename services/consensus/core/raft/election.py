@@ -5,8 +5,6 @@ was partitioned cannot disturb the others when it returns. Only a majority of pr
 The target of a leadership transfer skips the pre-vote, and names the term of the leader that asked it (E8).
 """
 
-from __future__ import annotations
-
 from services.consensus.core.raft.member import Member
 from services.consensus.core.raft.messages import (
     PreVoteRequest,

@@ -1,7 +1,5 @@
 """The input of the core. The time is passed with each event, as the `now` of its step (T2)."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from services.consensus.core.raft.messages import Message

@@ -4,8 +4,6 @@ Each Append and heartbeat requests a promise. While a snapshot is being installe
 are answered as usual.
 """
 
-from __future__ import annotations
-
 from services.consensus.core.raft.events import SnapshotReceived
 from services.consensus.core.raft.member import Member
 from services.consensus.core.raft.messages import AppendAck, AppendReject, AppendRequest, Heartbeat, HeartbeatAck

@@ -1,7 +1,5 @@
 """The leader: heartbeats, proposals, reads, the lease, and stepping down (E11, E12)."""
 
-from __future__ import annotations
-
 from services.consensus.core.raft.digests import DigestPoll
 from services.consensus.core.raft.events import MemberChange, MemberChangeRequested, Proposed
 from services.consensus.core.raft.leader_lease import LeaseClock, ReadRounds

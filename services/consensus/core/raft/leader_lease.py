@@ -14,8 +14,6 @@ round of heartbeats that started after it: that proves that no other leader had 
 arrived. One round confirms all waiting reads.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from typing import Final

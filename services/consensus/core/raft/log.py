@@ -9,8 +9,6 @@ names the batch of that change (C1). Batches become durable in order. The order 
 snapshot, truncation, entries, compaction.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Sequence

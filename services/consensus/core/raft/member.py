@@ -9,8 +9,6 @@ from a program that has the certificate of one. Acting on it could lose committe
 let one faulty member end all of them: so the message is dropped, logged and counted, and this member continues.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ A configuration holds from the moment its entry is appended, and ends when that 
 a time, of one voter at a time (M2): then majorities of neighbouring configurations overlap (thesis, 4.1).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import Final

@@ -3,8 +3,6 @@
 Responses return `sent_at` and `promise_ns` unchanged; they are never compared with another member's clock.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 
 from msgspec import Struct

@@ -8,8 +8,6 @@ A configuration is used from the moment it is appended, by the leader and by fol
 of members, so no other entry is needed to know them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field, replace

@@ -3,8 +3,6 @@
 Times are integer nanoseconds of the boot-time clock of the host.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

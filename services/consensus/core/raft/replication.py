@@ -6,8 +6,6 @@ REPLICATE, a rejection or a broken connection back. SNAPSHOT: the peer needs an 
 both other states, and left for PROBE when `next_index` is in the log again. Invariant: `match_index < next_index`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from services.consensus.core.raft.events import SnapshotSent

@@ -1,7 +1,5 @@
 """Blockers and warnings of a member, as values. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum

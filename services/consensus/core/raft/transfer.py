@@ -11,8 +11,6 @@ whether a recovery runs; it asks `TransferPolicy` periodically. No fence and no 
 one that began because the leader was not ready does not wait for running steps once the leader is ready again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum

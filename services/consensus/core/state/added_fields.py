@@ -4,8 +4,6 @@ Such a field is not encoded while it has its default, so members of two releases
 digests (A4). msgspec's `omit_defaults` would also omit the older fields, which the released formats contain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from typing import Any, NamedTuple, get_args

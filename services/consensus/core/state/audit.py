@@ -4,8 +4,6 @@ A record is the bytes of its proto message. Rows of this table are not in the di
 release passes over these entries, and its state must not count as different for that.
 """
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Sequence

@@ -5,8 +5,6 @@ server belongs to one record, the role `PRIMARY` follows the directory, and a me
 names another one. A record is never deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Annotated, Any, Final
 

@@ -8,8 +8,6 @@ Times are Unix milliseconds, durations milliseconds. Durations are relative to t
 repeated request has the same content.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated, Final, Literal
 

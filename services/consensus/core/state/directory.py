@@ -7,8 +7,6 @@ After a restore, the entries from before it are unconfirmed. No reader sees them
 published until recovery has read the servers and published a primary. That entry inherits alias and former primaries.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final

@@ -4,8 +4,6 @@ The result depends neither on the version of protobuf nor on the fields that thi
 described in https://protobuf.dev/programming-guides/encoding/.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The version that the group has agreed on, and the membership changes that a leader makes automatically."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final

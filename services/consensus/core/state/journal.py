@@ -14,8 +14,6 @@ it has no effect on other writes. An acknowledgement needs no token, since opera
 acknowledged recovery blocks no other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

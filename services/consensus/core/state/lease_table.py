@@ -5,8 +5,6 @@ token is the log index of the grant, so tokens only increase. A lease that has e
 token of its name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace

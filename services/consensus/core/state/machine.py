@@ -9,8 +9,6 @@ it (F6), so it is idle once no intent is open, none is being written, and no new
 other leases do is not known.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Values of the recovery journal and their rows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import attrgetter
 from typing import Final

@@ -5,8 +5,6 @@ for reasons that depend on time or on other items. Everything else is checked be
 `api/registry_requests.py`: members of two releases must decide alike about the same entry.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence

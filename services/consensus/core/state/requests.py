@@ -3,8 +3,6 @@
 The response is stored as text, together with the effect. A refusal by the state machine is a response like any other.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections import OrderedDict

@@ -8,8 +8,6 @@ assumes that a group averages less than one entry per millisecond, and a cluster
 See `docs/reference/group.md#what-a-restore-changes`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

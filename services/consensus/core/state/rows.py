@@ -4,8 +4,6 @@ A row is a flat tuple; a change writes or deletes one row. Changes are the compl
 in the digest, so two members with equal digests have equal tables.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

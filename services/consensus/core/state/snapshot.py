@@ -8,8 +8,6 @@ before it. Encoding and decoding proceed frame by frame, so that the event loop 
 states have equal bytes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import heapq
 import json

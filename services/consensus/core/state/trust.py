@@ -4,8 +4,6 @@ A signer counts while its node is a member, and before that while the invitation
 that removes the member also revokes the key, so that neither a new invitation nor a reused id can bring it back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from primacy.consensus.v1 import access_pb2, registry_pb2, state_pb2

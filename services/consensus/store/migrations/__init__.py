@@ -1,7 +1,5 @@
 """Schema migrations of a member's database, run at startup."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Final

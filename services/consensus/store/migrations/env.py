@@ -1,7 +1,5 @@
 """Alembic environment: runs the migrations on the connection that was passed to `upgrade`."""
 
-from __future__ import annotations
-
 from alembic import context
 
 from services.consensus.store.tables import metadata

@@ -1,7 +1,5 @@
 """`primacy policy set --durability`: the plan with its price, and the wait until it is in force."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

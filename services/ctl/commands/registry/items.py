@@ -1,7 +1,5 @@
 """Commands for downtimes, promotion rules, sites, tags, pools, names, keys of servers and settings."""
 
-from __future__ import annotations
-
 import enum
 import uuid
 from functools import partial

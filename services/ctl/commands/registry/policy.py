@@ -1,7 +1,5 @@
 """`primacy policy`: limits of automatic recovery."""
 
-from __future__ import annotations
-
 import enum
 import inspect
 import re
@@ -121,7 +119,7 @@ def _option(name: str) -> inspect.Parameter:
 
 def _with_policy_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Declare one option per field of the policy in place of the `**` parameter of a command."""
-    *parameters, _ = inspect.signature(function, eval_str=True).parameters.values()
+    *parameters, _ = inspect.signature(function).parameters.values()
     vars(function)["__signature__"] = inspect.Signature([*parameters, *map(_option, FIELDS)])
     return function
 

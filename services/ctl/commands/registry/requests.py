@@ -1,7 +1,5 @@
 """What the registry commands have in common: arguments, options and requests."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Callable, Iterator

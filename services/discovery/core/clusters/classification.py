@@ -4,8 +4,6 @@ A label comes from a configured SQL query, from a pattern for host names, or fro
 operators store in primacy. The queries use separate connections, so that a hanging one does not delay a probe.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace

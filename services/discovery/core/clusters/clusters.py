@@ -1,7 +1,5 @@
 """Builds the summary of each cluster that clients see: name, primary, and number of servers. No I/O, no clock."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 

@@ -8,8 +8,6 @@ Servers that are in no record keep their last cluster ID, so that the ID survive
 provisional until the topmost source is known.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from uuid import uuid5

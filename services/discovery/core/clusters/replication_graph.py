@@ -10,8 +10,6 @@ By its configuration it is still a replica. But if it accepts writes, has replic
 writes, it is the primary, and its failure must be handled as that of a primary.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Detects stalled commits (`Instance.commit_wait`) from successive probes of one server. No I/O, no clock."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final

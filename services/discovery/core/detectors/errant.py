@@ -8,8 +8,6 @@ Example of the wrong order:
 3. The replica is read, and has 1-101. So 101 would look errant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final

@@ -4,8 +4,6 @@ The error number of a write probe shows why a write fails. The latency trend of 
 connections distinguishes a saturated server from a dead one.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final

@@ -19,8 +19,6 @@ If the search leaves transactions out, or the replica does not log them, the res
 of a skip, so it causes no drift. Recovery compares the rows of such a replica instead.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Final, NamedTuple

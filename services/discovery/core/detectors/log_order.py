@@ -5,8 +5,6 @@ primary. That is harmless if they are logged before the new primary's own writes
 see `Instance.state_before_writes` and `would_skip`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.discovery.core.probes.replica_reports import Rows

@@ -9,8 +9,6 @@ A replica discards each event with its own server ID, without an error and witho
 MariaDB advances its GTID position over what it discards. But its GTIDs name the server ID of their writer.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Detects local writes on a read-only server (`Instance.read_only_write_time`). No I/O, no clock."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

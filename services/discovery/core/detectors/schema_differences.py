@@ -1,7 +1,5 @@
 """Finds the schema differences between a replica and its primary, and rates their effect on applications. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Estimates since when a primary's commits have waited for semi-sync, from successive probes. No I/O, no clock."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final
 

@@ -7,8 +7,6 @@ new binary log file, whose header lists the transactions that the server had at 
 In all functions, `old` and `new` are two successive readings of the same server.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import replace

@@ -9,8 +9,6 @@ Example:
 2. At the next comparison, the replica is at 102 and still lacks the account. Now the mismatch is reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta

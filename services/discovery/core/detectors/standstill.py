@@ -1,7 +1,5 @@
 """Detects stalled replicas: they apply nothing but report no error, as with a full disk. No I/O, no clock."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -12,8 +12,6 @@ from each replica is kept as evidence. The burst ends in one of three ways:
 A replica is also probed at the moment when its heartbeats become overdue.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Collection
 from dataclasses import replace

@@ -4,8 +4,6 @@ A hanging probe is visible before it ends: `last_attempted_check` advances while
 all three times to the same value, so `last_checked <= last_seen` shows the last outcome even if the clock is changed.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta

@@ -7,8 +7,6 @@ each is a primary of the group. The cluster is identified by its state UUID, bec
 others only if these are configured, and otherwise `AUTO`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Reads the profile of a server: the accounts, settings and certificate that applications depend on. Pure."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Parses the replicas that a server reports, from the rows of `SHOW REPLICAS` and of its dump threads. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ A server can have a hundred thousand columns and indexes. So it first returns on
 tables and routines, and then the objects of those buckets in which two servers differ.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 import re

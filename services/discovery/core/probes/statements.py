@@ -5,8 +5,6 @@ replicas without a host name or appliers with an error. Values that rarely chang
 minute, and on request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final

@@ -7,8 +7,6 @@ primary's newest transaction may advance, so a write on a replica is a change.
 At most two unchanged responses are kept. Parsing them in order gives the same reading as parsing all of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """Orders the first probes after discovery starts, and detects when a cluster is fully probed. No I/O, no clock."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 

@@ -8,8 +8,6 @@ A *reporter* is a known server that lists an endpoint as its source, replica or 
 return the reason for a refusal, or "" if the endpoint is accepted.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

@@ -12,8 +12,6 @@ for a primary. A probe that takes long gives its slot to the next one and contin
 that start to hang would block all others in their pool until their deadlines.
 """
 
-from __future__ import annotations
-
 import enum
 import heapq
 from collections.abc import Mapping

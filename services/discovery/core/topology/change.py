@@ -5,8 +5,6 @@ every transaction. *Progress* fields are the positions plus values such as the l
 discovery, and the remaining fields are *reported* by the server. Each comparison ignores some of these groups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import fields
 from datetime import timedelta

@@ -6,8 +6,6 @@ data directory, so two readings with the same UUID belong to two servers if they
 time. MariaDB has no server UUID, so there the process itself must be identified.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Final

@@ -5,8 +5,6 @@ that resumes receives the current state of everything that has changed since. Th
 instance, regardless of the number of changes.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

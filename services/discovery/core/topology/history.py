@@ -1,7 +1,5 @@
 """Derives the history of each server, with events such as a restart or a new source, from topology changes. Pure."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace

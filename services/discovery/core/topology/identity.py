@@ -12,8 +12,6 @@ The functions `why_...` return the reason for rejecting the reading `probed`, or
 report it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final
 

@@ -5,8 +5,6 @@ resolves to another server. No probe waits for them. A result is valid for `expi
 and the previous result stays until a lookup succeeds.
 """
 
-from __future__ import annotations
-
 import enum
 import ipaddress
 from collections.abc import Iterable

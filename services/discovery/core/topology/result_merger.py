@@ -6,8 +6,6 @@ endpoint, db1:3306. Probes of the *additional* endpoint supply its data only whi
 Every method that returns a `Delta` returns the changes that it has made to the topology.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Filters the list of servers, for example by role, tag, version or data center. Pure."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -8,8 +8,6 @@ Every method that returns a `Delta` returns the changes that it has made, for th
 variable `stored` is a server's entry in `Topology.instances` before the update.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace

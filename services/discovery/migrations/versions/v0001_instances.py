@@ -1,7 +1,5 @@
 """Tables for the last known instances and the aliases of clusters."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

@@ -1,7 +1,5 @@
 """The table for the history of instances."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 from alembic import op
 

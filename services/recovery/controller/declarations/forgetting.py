@@ -1,7 +1,5 @@
 """Stops managing servers and clusters, and undoes the settings of primacy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Finds, checks and writes the record of a cluster for an operator's request."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

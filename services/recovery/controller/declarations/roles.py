@@ -1,7 +1,5 @@
 """Pauses and resumes a cluster, and records the roles that an operator gives to its servers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

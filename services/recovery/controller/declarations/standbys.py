@@ -1,7 +1,5 @@
 """Attaches, detaches and describes standbys: named groups of replicas for disaster recovery."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

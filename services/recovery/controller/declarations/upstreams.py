@@ -1,7 +1,5 @@
 """Accepts and removes upstreams: sources outside of a cluster from which its primary replicates."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from services.recovery.controller.declarations.records import AGAIN_S, MAX_WAIT, Outcome, Records

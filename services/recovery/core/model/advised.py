@@ -4,8 +4,6 @@ Each function is named after its command, and only returns a `Request`; nothing 
 and the cost where these are always the same. A test runs each command, and compares what it sends with the request.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The binary log files of a server, and the disk that they fill."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from services.shared.topology.key import InstanceKey

@@ -1,7 +1,5 @@
 """Values of topology changes: the request, the plan, its steps, its refusals."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field

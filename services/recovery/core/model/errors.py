@@ -1,7 +1,5 @@
 """Errors of recovery: one class for each case that a caller handles differently."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from services.recovery.core.model.finding import BlockerKind

@@ -1,7 +1,5 @@
 """The values that other services report: findings from analysis, their blockers, and the consensus leader."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field

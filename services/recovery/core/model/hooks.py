@@ -13,8 +13,6 @@ Each value has a variable `PRIMACY_…` and, if orchestrator has it too, orchest
 keep working. An unknown value has no variable, and its placeholder is not replaced.
 """
 
-from __future__ import annotations
-
 import enum
 import uuid
 from collections.abc import Callable, Iterable, Mapping

@@ -7,8 +7,6 @@ In all methods, `before` is the state of the server before the operation. A docs
 "MariaDB:" describes an operation for that flavor only.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Plans of recoveries: the candidates with the reason for each decision, the possible loss, the refusal."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field, replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The planned work of a cluster, as its record stores it. The fields are those of `cluster.proto`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Recoveries, as they run and as the journal stores them."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from dataclasses import dataclass

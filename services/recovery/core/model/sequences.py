@@ -5,8 +5,6 @@ TLS, compression, retry, delay, filters) keeps its value; see `services/shared/m
 never had the channel gets all options, copied from another server.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The parts of a server that an upgrade can change."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The kinds and states of recoveries and of their steps."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from dataclasses import dataclass, replace

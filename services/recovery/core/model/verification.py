@@ -1,7 +1,5 @@
 """The comparison of a replica's tables with those of its primary. The fields are those of `cluster.proto`."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from datetime import datetime

@@ -8,8 +8,6 @@ procedure cannot restore them, the next leader or a reconciliation does. A serve
 drift.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

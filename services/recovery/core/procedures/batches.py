@@ -12,8 +12,6 @@ The pauses delay no commit that could complete without them: a replica acknowled
 backlog, and with a full disk it never would.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import replace

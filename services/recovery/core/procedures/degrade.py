@@ -3,8 +3,6 @@
 A reconciliation ends this degradation. See `safety/degradation.py`.
 """
 
-from __future__ import annotations
-
 from services.recovery.core.model.cluster.situation import Situation, describe_unreachable
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind

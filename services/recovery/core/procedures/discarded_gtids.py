@@ -7,8 +7,6 @@ Example:
 4. The client would skip that transaction without an error. An empty db1:101 prevents the reuse.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from services.recovery.core.model.cluster.cluster import Cluster

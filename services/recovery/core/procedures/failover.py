@@ -17,8 +17,6 @@ computes what may be lost. A dry run and a real failover use the same planner. A
 replicas are frozen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Fences a server that must not take writes, and records its errant transactions. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from services.recovery.core.model.cluster.situation import as_unreachable

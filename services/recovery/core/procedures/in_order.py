@@ -1,7 +1,5 @@
 """Runs the steps of a recovery that keeps its primary. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 A cluster has only one open recovery at a time, so the open recovery must do this itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta

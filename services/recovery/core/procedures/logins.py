@@ -12,8 +12,6 @@ A replica that has moved needs no further login while applications wait. It leav
 has every transaction that the replica has received. So a failover loses nothing because of the move.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

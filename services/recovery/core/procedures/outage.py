@@ -7,8 +7,6 @@ Example: db1 dies at 0 s, and db2 is published at 1.0 s. Its first semi-sync rep
 router switches at 1.2 s. The outage is 1.3 s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """Plans any recovery: calls the planner for its kind. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final

@@ -10,8 +10,6 @@ Terms:
 - The wait is the semi-sync setting that makes commits wait for acknowledgements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta

@@ -10,8 +10,6 @@ is copied, no commit completes, and the copy waits for those commits. So the pla
 allows that. Otherwise it suspends the writes of db1 if they hang already, or it refuses.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta

@@ -7,8 +7,6 @@ that hangs.
 A goal is the semi-sync setting that a server should have.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import timedelta

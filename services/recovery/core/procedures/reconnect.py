@@ -4,8 +4,6 @@ A primary that accepts no new connections may still be sending on its existing c
 replicas wait for a network timeout. A restarted IO thread shows which is true, and the next analysis uses that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from services.recovery.core.model.cluster.situation import Situation, describe_unreachable

@@ -1,7 +1,5 @@
 """Plans that do nothing, with the reason. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -13,8 +13,6 @@ member: secondaries before the primary, which has more load, then by endpoint. A
 tries the next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final

@@ -5,8 +5,6 @@ a restarted primary writable if the cluster record still names it as the primary
 this procedure only removes stray channels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from services.recovery.core.model import sequences

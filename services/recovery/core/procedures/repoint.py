@@ -17,8 +17,6 @@ than its source's log. Any other move needs a match by commit times (see `server
   then continues at the end of the log of db2.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

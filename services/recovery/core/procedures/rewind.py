@@ -3,8 +3,6 @@
 The server then rejoins like any other former primary. `safety/rewind.py` has the conditions.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from services.recovery.core.model.cluster.drift import get_rewound_gtids, needs_row_check

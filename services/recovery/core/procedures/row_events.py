@@ -7,8 +7,6 @@ Example:
 4. db2 returns to `STATEMENT` before its promotion, so that db1 can rejoin. db3 stays `MIXED` until its next restart.
 """
 
-from __future__ import annotations
-
 from services.recovery.core.model.operations import SetBinlogFormat, StartReplica, StopReplica, Threads
 from services.recovery.core.model.sequences import find_channel_name
 from services.recovery.core.model.step import Step, StepKind, make_step

@@ -8,8 +8,6 @@ journal entry, which saves a commit while applications wait. An announced step t
 nor announces again is recorded as skipped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Determines from the recorded steps which hooks and key-value stores are due, around any procedure. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 The move is a topology change like `primacy server relocate`, with its checks and its rollback.
 """
 
-from __future__ import annotations
-
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
 from services.recovery.core.model.cluster.situation import Situation, instance_of, list_sources_above
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal

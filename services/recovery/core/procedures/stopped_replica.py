@@ -1,7 +1,5 @@
 """Starts the replication of a replica that has stopped for a transient reason; see `cluster/stops.py`. Pure."""
 
-from __future__ import annotations
-
 from services.recovery.core.model.cluster.situation import Situation, instance_of
 from services.recovery.core.model.cluster.stops import classify_stop, is_slow_to_reconnect
 from services.recovery.core.model.operations import StartReplica, Threads, find_started_threads

@@ -9,8 +9,6 @@ the new primary instead of failing.
 The target is the replica to promote. The planner is in the second half of this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta

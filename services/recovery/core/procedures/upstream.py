@@ -5,8 +5,6 @@ server by GTID, without a gap or a duplicate. A promotion moves the upstreams it
 promotion had to leave out, for example on a former primary that returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

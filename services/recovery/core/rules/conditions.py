@@ -7,8 +7,6 @@ A condition that asserts `member.reading` may be used only in a rule whose state
 parameter named `primary` means that the condition is only for rules about the primary.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Final
 

@@ -3,8 +3,6 @@
 A *call* is the result of a rule: an `Action` to start a recovery, or a `Wait` for an operator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ the fencing of a server may run in parallel. An urgent recovery, such as a failo
 such as a rebuild.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final

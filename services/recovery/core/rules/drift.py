@@ -1,7 +1,5 @@
 """Updates each member's data drift before the rules run. Pure. `cluster/drift.py` explains drift."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

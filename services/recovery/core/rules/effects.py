@@ -1,7 +1,5 @@
 """The effects of the rules in `rules.py`: change a server's record, request a recovery, or advise an operator. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final

@@ -7,8 +7,6 @@ A rule exists for a common situation, or because safety or a correct status need
 the server is marked with data drift or as a side of a split brain, and an operator decides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final

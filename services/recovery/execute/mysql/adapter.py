@@ -1,7 +1,5 @@
 """Sessions, threads and the executor for real servers."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Generator
 from concurrent.futures import Future, wait

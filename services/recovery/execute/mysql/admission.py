@@ -7,8 +7,6 @@ accounts of a removed host are dropped. All that is done by stored procedures: s
 The statements run on the primary, and replicate as those of a DBA do. None is ever undone, so this is no recovery.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence

@@ -5,8 +5,6 @@ new leader recognizes the session that the former leader has left behind. Group 
 the names of the members, so all groups of `primacy up` have the same one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 Only the leader has such sessions. It changes no server with them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

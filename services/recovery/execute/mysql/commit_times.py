@@ -4,8 +4,6 @@ A server sends its log only forwards, and only from the start of an event. So th
 20,000th event of a file, and these segments are then read one by one, the last one first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from typing import Final
 

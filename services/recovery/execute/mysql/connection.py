@@ -3,8 +3,6 @@
 A session shows its fencing token in its program name, as `primacy:<token>`.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import closing

@@ -5,8 +5,6 @@ pauses too. During this time, applications could write to a former primary. So f
 which detect the return within 0.2 s.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Each cluster has a turn once a minute, and sooner after a failure or a change. A
 In a large fleet, it covers those that failed or were checked longest ago.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 It belongs to no cluster yet, so this is not a step of a recovery. Each statement can be repeated, and none is logged.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing

@@ -11,8 +11,6 @@
   `SELECT ON mysql.slave_master_info`. MariaDB stores it in a file that no client can read.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence, Set
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The readings of a `Session` about the tables of applications, as SQL. A server may have hundreds of thousands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Tries the password of an upstream with a login from this node, protected at least as well as that of its channel."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from datetime import timedelta

@@ -4,8 +4,6 @@ A hook is a program, started without a shell, whose whole process group is kille
 user; or a URL. Programs receive the data of the event as variables.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Reads the table `hooks` of the node's file, which has the fields of a `HookConfiguration`. Errors name the field."""
 
-from __future__ import annotations
-
 import difflib
 import json
 import re

@@ -4,8 +4,6 @@ Redirects are not followed, because only configured addresses may receive events
 where chat services keep their secret.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Records in the audit log of the group which messages were sent."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta

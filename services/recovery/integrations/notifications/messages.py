@@ -1,7 +1,5 @@
 """Messages to people: about recoveries, and about incidents in the words of the status. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

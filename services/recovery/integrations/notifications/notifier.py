@@ -4,8 +4,6 @@ The leader sends what the group has not recorded as sent. Each message that a ta
 is replicated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -4,8 +4,6 @@ A separate process, because the library needs a second of CPU to load, which a f
 the normal priority: with a lower one, it does not finish within its timeout on a busy host.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

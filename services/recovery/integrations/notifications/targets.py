@@ -1,7 +1,5 @@
 """What a message to people consists of, and which target gets it. Pure; the settings import it."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The admin interface of one ProxySQL. It takes one statement per call, and returns every value as text."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import socket

@@ -4,8 +4,6 @@ ProxySQL cannot be asked to try a connection, so the evidence is its monitor's p
 `SHUNNED` alone proves nothing: each `LOAD` clears it, and without traffic it outlasts its cause.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ Only the node that leads does this: an isolated node may not know the current pr
 have the addresses and the evidence when they take over. No failover waits for ProxySQL before its publication.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

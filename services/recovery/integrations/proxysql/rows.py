@@ -4,8 +4,6 @@ The admin interface has tables of SQLite. `mysql_servers` is a configuration tha
 deleted: it has the address at which ProxySQL reaches a server, and the limits that an operator has chosen.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set

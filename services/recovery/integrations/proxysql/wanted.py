@@ -1,7 +1,5 @@
 """Finds the clusters of `proxysql_hostgroups`, and derives the status that each of their members should have."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from datetime import timedelta

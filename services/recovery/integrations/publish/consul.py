@@ -1,7 +1,5 @@
 """Consul as a `KeyValueStore`: a read is one call, a write one transaction (Consul 0.7 or later)."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable
 from dataclasses import dataclass

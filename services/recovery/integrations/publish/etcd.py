@@ -4,8 +4,6 @@ The messages of etcd's API (`etcdserverpb.KV`, version 3) that are used are defi
 that are not defined are skipped, as protobuf does with fields it does not know.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any, Final

@@ -24,8 +24,6 @@ A withdrawn primary has empty values in orchestrator's entries. No key is ever d
 missing key, and keeps its last output meanwhile.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections import Counter

@@ -3,8 +3,6 @@
 Each blocking client has its own thread, so that an unreachable store delays only itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor

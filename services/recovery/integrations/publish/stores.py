@@ -8,8 +8,6 @@ The clients of Consul and ZooKeeper are imported with the first store that needs
 start (`python -X importtime -c "import consul, kazoo.client"`), which a node that publishes nowhere does not pay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

@@ -5,8 +5,6 @@ The gateway of this node decides, by the rule that it uses for HAProxy: see
 it has confirmed every primary again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, NoReturn

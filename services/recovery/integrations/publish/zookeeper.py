@@ -4,8 +4,6 @@ The value of the alias itself is the data of a node, the others are its children
 looks for another server; until then every call fails immediately. If it finds none, the next call starts a new client.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from datetime import timedelta

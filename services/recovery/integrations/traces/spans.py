@@ -5,8 +5,6 @@ from that of the recovery, so every service and hook can add spans to it while i
 tracing does not delay a recovery.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 

@@ -6,8 +6,6 @@ those clusters are only observed: the file may forbid what the defaults would do
 because the leader may change. After a refusal the clusters are forgotten.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping, Sequence

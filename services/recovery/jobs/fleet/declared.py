@@ -1,7 +1,5 @@
 """What is declared about the fleet now, in the terms of the fleet file."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Mapping

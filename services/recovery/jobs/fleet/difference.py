@@ -3,8 +3,6 @@
 The core is imported lazily: the command line checks files with this module, and must not load statements for servers.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping

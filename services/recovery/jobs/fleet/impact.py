@@ -1,7 +1,5 @@
 """Describes the difference between a fleet file and the fleet as a plan."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

@@ -6,8 +6,6 @@ Each row that is still unequal is then read repeatedly: it is equal once the rep
 shown, and it differs if the primary keeps its value while the replica applies everything and still has another.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Hashable, Mapping, Sequence

@@ -4,8 +4,6 @@ A key is a tuple with the hexadecimal bytes of each column, so that it returns t
 """
 # ruff: noqa: S608  Names are quoted, and the values of keys are checked.
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import defaultdict

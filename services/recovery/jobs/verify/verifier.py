@@ -5,8 +5,6 @@ same chunk share one read of the primary. Results are stored in the cluster reco
 periodically, so that the next leader can continue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from bisect import bisect_right

@@ -1,7 +1,5 @@
 """Validates the settings that all services have. It needs no pydantic, so the command line can use it, too."""
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

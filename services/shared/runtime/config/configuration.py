@@ -1,7 +1,5 @@
 """Validates the values of `sources` with the settings class of a service, and names each mistake with its place."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Annotated, Any, Final, TypeVar

@@ -1,7 +1,5 @@
 """Addresses of nodes, and the ports of their services, relative to a base port."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from typing import Final, Self

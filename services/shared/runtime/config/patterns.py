@@ -1,7 +1,5 @@
 """Patterns that select servers by host. They ignore case, and one that cannot match is a mistake. Pure."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Values that are loaded again when their files change, so that the rotation of a secret needs no restart."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Sequence

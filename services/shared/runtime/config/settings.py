@@ -1,7 +1,5 @@
 """Settings: one immutable class per service, read in `__main__`; `sources` lists the sources."""
 
-from __future__ import annotations
-
 import logging
 import os
 import ssl

@@ -12,8 +12,6 @@ The file is `primacy.toml`, followed by its drop-ins `primacy.d/*.toml`, which b
 A service ignores the tables of other services, so a mistake in one does not stop the others.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import tomllib

@@ -3,8 +3,6 @@
 The settings themselves are in `settings`, which takes longer to import than a whole command runs.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

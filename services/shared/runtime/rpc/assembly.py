@@ -4,8 +4,6 @@
 runs it on real adapters, and a simulation runs the same code on its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 

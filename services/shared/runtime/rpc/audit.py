@@ -4,8 +4,6 @@ Requests are recorded as short JSON texts. Callers can send anything, so a text 
 message, and contains no control character.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

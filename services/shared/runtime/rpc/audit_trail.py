@@ -4,8 +4,6 @@ No call waits for this. A thread writes the file or syslog, because either may h
 in time are still in the log of the service.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

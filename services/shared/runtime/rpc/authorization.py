@@ -3,8 +3,6 @@
 The role may be limited to some clusters: then a call must name what it changes, and all of that must belong to them.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ only nodes may send long ones.
 A *watch* is a stream of responses that viewers may open. Watches have their own limits, and never starve calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter, defaultdict

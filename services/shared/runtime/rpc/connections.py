@@ -1,7 +1,5 @@
 """Ends connections of clients, which gRPC for Python cannot do itself: it only ends their calls."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

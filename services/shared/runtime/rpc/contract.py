@@ -1,7 +1,5 @@
 """The descriptors of the gRPC contract with their comments, which the generated stubs lack."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from copy import copy
 from functools import cache

@@ -4,8 +4,6 @@ Such a refusal means that nothing was changed, so the leader can process the sam
 once. A client that finds the leader itself sets the metadata `primacy-forward: never`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 

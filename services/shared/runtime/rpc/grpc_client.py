@@ -7,8 +7,6 @@ then only the minimum interval matters. So both sides take their keepalive setti
 gRPC reads the certificate files of a client only once: a channel with TLS is replaced when they change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import errno

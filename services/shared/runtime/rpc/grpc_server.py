@@ -1,7 +1,5 @@
 """Creates all gRPC servers: listeners, TLS, errors, reflection, health, graceful shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """`grpc.health.v1`: the health of a process and its services, by name."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What the interceptors of the gRPC servers have in common."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Pagination. A page token has the sort key of the last item, so changes between two pages skip nothing."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

@@ -1,7 +1,5 @@
 """Where a service runs on the other nodes, according to the membership of the Raft group."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence

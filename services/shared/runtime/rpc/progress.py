@@ -5,8 +5,6 @@ stream is enough to notice that a service hangs. So a service asks for `QUIET` o
 delayed, and a client that asks for nothing gets a message every second.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ The servicer of `grpcio-reflection` reads the descriptors of the stubs, which ha
 methods by name, and lacks version `v1` of the protocol.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable, Iterator
 from functools import cache
 from typing import Any, Final

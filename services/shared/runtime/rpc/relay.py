@@ -5,8 +5,6 @@ that implements the method checks the role and writes the audit record, as for a
 never relayed. Consensus must not relay: large responses of other processes would delay its heartbeats.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace

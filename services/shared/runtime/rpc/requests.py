@@ -1,7 +1,5 @@
 """Validates the fields of requests. A name means the same in all requests, so one table has the common ones."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import uuid

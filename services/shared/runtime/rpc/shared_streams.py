@@ -14,8 +14,6 @@ Example:
 3. The watcher skips revision 8 in its queue, and continues with what is newer than its first message.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Hashable, Mapping
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Converts domain errors to `google.rpc.Status`: one table per service, one `ErrorInfo` per error."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

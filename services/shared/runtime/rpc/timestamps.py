@@ -13,8 +13,6 @@ Example:
 While the clocks agree, which is always unless there was a step, no message is touched.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing, suppress

@@ -8,8 +8,6 @@ inner socket itself has no such name, and is refused.
 The front has its own thread, so that the handshakes of strangers do not delay the event loop of the service.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

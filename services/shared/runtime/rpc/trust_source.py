@@ -1,7 +1,5 @@
 """Keeps the `Trust` of a process up to date: with the state of consensus, and with the certificates of this node."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncGenerator, Callable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The caller of the running gRPC call, as certified by the transport: its name, address and role."""
 
-from __future__ import annotations
-
 import json
 from contextvars import ContextVar
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ private key leaves its host. The group accepts a signer only while its node is a
 Certificates have the key identifiers and key usage of RFC 5280, without which Python refuses them.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The token of `primacy join` and `primacy access login`, and the messages with which a gateway redeems it."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -3,8 +3,6 @@
 An application whose credential has expired keeps writing, and misses the next failover. So the warning must come first.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final

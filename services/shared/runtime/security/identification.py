@@ -4,8 +4,6 @@ The kernel knows which user owns the client's socket. One request to `NETLINK_SO
 cached: a port may belong to another user a moment later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import grp
 import logging

@@ -8,8 +8,6 @@ certificate is accepted only if its key is not revoked, and one of these is true
 - It belongs to another PKI: the group has no signers, or a further authority in `tls.ca_file` has signed it directly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What a caller may do: the roles, and the one that each method needs; pure. `trust` finds the role of a caller."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 gRPC and requests bring their own lists, which lack an authority that a company has added to its hosts.
 """
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Roles, tokens, issued certificates and revocations are items of the Raft log; `T
 decides about a call. See `docs/how-to/security.md`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Sends metrics to Graphite, as `PREFIX.NODE.METRIC.LABEL.VALUE…`, through the bridge of the Prometheus client."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

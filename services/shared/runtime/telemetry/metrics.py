@@ -5,8 +5,6 @@ The listener runs in the event loop of the service, so callbacks of instruments 
 loop too, and sent from a thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -3,8 +3,6 @@
 Instruments need only the API of OpenTelemetry. Its SDK takes 5 MB, and is imported only if something is served or sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final, TypedDict
 

@@ -1,7 +1,5 @@
 """Spans of work that has already ended, as values: pure code makes them, `Tracing` sends them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -3,8 +3,6 @@
 It does not import OpenTelemetry's SDK, which takes 10 MB: only processes that send spans need that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

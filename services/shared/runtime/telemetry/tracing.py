@@ -4,8 +4,6 @@ The trace of a call continues that of its caller (W3C `traceparent`). Without on
 a trace, one that reads begins a trace with a certain probability, and probes and calls among the services begin none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from datetime import datetime
 from typing import Any, Final

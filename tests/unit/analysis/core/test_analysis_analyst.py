@@ -1,7 +1,5 @@
 """The analyst over time: events in, changes of findings out."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A stopped SQL thread is excused for as long as a backup and its catch-up can take."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Topologies that should not be: they are judged all the same, and nothing healthy is made of what is not known."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What counts as valid, replicating, failing, lagging; and what a role is."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

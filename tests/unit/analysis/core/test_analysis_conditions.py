@@ -1,7 +1,5 @@
 """The conditions of a cluster, from readings over time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta

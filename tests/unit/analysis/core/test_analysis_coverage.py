@@ -1,7 +1,5 @@
 """The coverage tables of the failure analysis, over every topology of up to three replicas."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A replica that says it still receives from a primary whose process has ended."""
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 

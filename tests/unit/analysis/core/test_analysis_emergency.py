@@ -1,7 +1,5 @@
 """What is read again, how often, and for which findings."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

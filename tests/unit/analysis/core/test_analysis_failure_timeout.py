@@ -1,7 +1,5 @@
 """A primary responds until second 1, and misses its probes from then on."""
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 from datetime import timedelta

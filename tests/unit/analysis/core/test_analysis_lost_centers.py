@@ -1,7 +1,5 @@
 """A data centre counts as lost when most of its servers do not respond; findings that follow name it as their cause."""
 
-from __future__ import annotations
-
 from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 
 from services.analysis.core.checks.outages import lost_among

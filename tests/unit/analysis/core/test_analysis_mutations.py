@@ -1,7 +1,5 @@
 """Each line of each table matters: without it, or with its effect undone, an example is judged otherwise."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cache

@@ -1,7 +1,5 @@
 """Each check beyond the decision table: what raises it, what does not, and that it is the only one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import timedelta

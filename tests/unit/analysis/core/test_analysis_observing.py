@@ -1,7 +1,5 @@
 """What the other nodes see stands beside a finding, and never enters it."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

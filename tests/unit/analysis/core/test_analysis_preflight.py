@@ -1,7 +1,5 @@
 """What would break or slow a failover: each rule, on values, with what fixes it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """What holds for every topology."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta

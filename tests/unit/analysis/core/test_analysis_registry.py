@@ -1,7 +1,5 @@
 """What the group has agreed on is looked at live: downtimes, settings, the off switch, policies."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

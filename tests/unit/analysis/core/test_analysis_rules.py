@@ -1,7 +1,5 @@
 """The decision table: a positive case per rule, its order, and that every rule and condition matters."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The topology as analysis holds it agrees with the snapshot it came from, whatever the order of deltas."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

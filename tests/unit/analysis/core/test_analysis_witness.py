@@ -1,7 +1,5 @@
 """What a verdict rests on is told with ages and limits."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

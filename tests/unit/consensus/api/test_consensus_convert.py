@@ -1,7 +1,5 @@
 """Requests whose times and spans could never be told again are refused: one in the log would break every list."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

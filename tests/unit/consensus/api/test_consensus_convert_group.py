@@ -1,7 +1,5 @@
 """Requests that change the group: what is parsed, what is refused, and that a repeated one means the same."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any

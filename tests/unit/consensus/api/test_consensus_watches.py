@@ -1,7 +1,5 @@
 """A stream about which nothing changes sends progress, however busy the log is with other things."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

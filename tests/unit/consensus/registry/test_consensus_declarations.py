@@ -1,7 +1,5 @@
 """The items and records of a fleet file are checked together, and written as a whole or not at all."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf.duration_pb2 import Duration
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Policies: what contradicts itself is refused when it is set, with what holds together with it in view."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The registry's tables: what each command writes, refuses and takes away, and what ends by machine time."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 from msgspec.structs import replace

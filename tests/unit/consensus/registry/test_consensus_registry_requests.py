@@ -1,7 +1,5 @@
 """Requests about items: which are refused, and the command and filter that the others make."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

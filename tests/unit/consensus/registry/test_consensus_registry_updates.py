@@ -1,7 +1,5 @@
 """An update changes only what it names: from the request to the stored item."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a watcher of the registry is told: all differences, however many entries or snapshots lie between two looks."""
 
-from __future__ import annotations
-
 import time
 
 from hypothesis import given

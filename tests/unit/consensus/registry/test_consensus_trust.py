@@ -1,7 +1,5 @@
 """Which signers are accepted, and what a node may record."""
 
-from __future__ import annotations
-
 import uuid
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """What a member said it has, beside its database."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

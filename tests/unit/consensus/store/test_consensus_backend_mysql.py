@@ -1,7 +1,5 @@
 """What the errors of a database server mean for a store on it."""
 
-from __future__ import annotations
-
 import pymysql
 import pytest
 import sqlalchemy as sa

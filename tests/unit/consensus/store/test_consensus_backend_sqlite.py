@@ -1,7 +1,5 @@
 """What SQLite's errors mean for the member."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """On what kind of file system a directory is."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

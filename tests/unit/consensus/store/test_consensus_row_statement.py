@@ -1,7 +1,5 @@
 """Many rows are written with few statements, each of them once."""
 
-from __future__ import annotations
-
 import sqlite3
 
 import pytest

@@ -1,7 +1,5 @@
 """The writer thread: order, merging, insisting, giving up."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """Rows, tables and migrations name the same columns: what the machine writes, every database keeps."""
 
-from __future__ import annotations
-
 import sqlalchemy as sa
 
 from services.consensus.core.state.machine import Machine

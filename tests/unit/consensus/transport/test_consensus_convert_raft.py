@@ -1,7 +1,5 @@
 """Messages between members survive the wire."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Calls that a follower forwards to the leader (P4)."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator

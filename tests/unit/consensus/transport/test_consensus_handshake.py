@@ -1,7 +1,5 @@
 """Who is let in, and what strangers are told (W1, M7)."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Queues of the streams to peers, who is reached, and how answers find their callers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Snapshots on the wire: chunks, resumption, rate, refusals (N3)."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import time

@@ -1,7 +1,5 @@
 """`primacy access authority`: what it signs is accepted, and has the role that was asked for."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

@@ -1,7 +1,5 @@
 """`primacy node status` warns of disks, which only recovery checks, and works without that service."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextvars import copy_context
 from typing import Any

@@ -1,7 +1,5 @@
 """Which member `primacy join` removes, and when it refuses."""
 
-from __future__ import annotations
-
 import pytest
 from google.protobuf.duration_pb2 import Duration
 from primacy.consensus.v1.consensus_pb2 import Member, PeerStatus

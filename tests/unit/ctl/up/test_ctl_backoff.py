@@ -1,7 +1,5 @@
 """A process that crashes again and again is started later and later, within limits."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from hypothesis import given

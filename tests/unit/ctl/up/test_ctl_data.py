@@ -1,7 +1,5 @@
 """The data directory belongs to one suite, and to one process at a time."""
 
-from __future__ import annotations
-
 import socket
 from dataclasses import replace
 from pathlib import Path

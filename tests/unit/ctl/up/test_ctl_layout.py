@@ -1,7 +1,5 @@
 """Which processes make a suite, and what each is told."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

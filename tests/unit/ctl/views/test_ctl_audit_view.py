@@ -1,7 +1,5 @@
 """How the command line shows who changed what."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

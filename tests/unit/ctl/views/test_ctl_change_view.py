@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 from primacy.recovery.v1 import change_pb2, recovery_pb2
 

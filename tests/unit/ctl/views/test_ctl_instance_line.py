@@ -1,7 +1,5 @@
 """The cells and the notes of one instance: what was not read is `?`, never fine."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

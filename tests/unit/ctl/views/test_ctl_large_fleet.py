@@ -1,7 +1,5 @@
 """What a person reads of thousands of servers fits on a screen, the worst first."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from primacy.analysis.v1 import analysis_pb2 as pb

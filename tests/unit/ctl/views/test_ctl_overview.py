@@ -1,7 +1,5 @@
 """The report, the preflight of a fleet, and the times that they take as options."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The steps that `primacy status` prints."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from primacy.recovery.v1 import health_pb2 as pb

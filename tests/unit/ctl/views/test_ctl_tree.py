@@ -1,7 +1,5 @@
 """Trees: every shape of replication graph, each instance once, what is not known shown as such."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from hypothesis import given

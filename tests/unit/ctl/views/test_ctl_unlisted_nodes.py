@@ -1,7 +1,5 @@
 """`primacy status --full` reports that it shows only some nodes of the group."""
 
-from __future__ import annotations
-
 import pytest
 from primacy.consensus.v1 import consensus_pb2
 

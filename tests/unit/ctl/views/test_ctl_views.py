@@ -1,7 +1,5 @@
 """What answers look like: golden text, made of messages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from functools import partial

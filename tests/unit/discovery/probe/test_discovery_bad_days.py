@@ -1,7 +1,5 @@
 """The real prober against servers that misbehave: each probe ends in time, with a reason, and nothing breaks."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Connections that end are told of once; what is said over those that live wakes nobody."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """What a probe asks over a kept connection is answered without a thread, as long as nothing is out of the ordinary."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """One session with a server that answers as it is told; sessions with real servers are in the integration tests."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from datetime import timedelta

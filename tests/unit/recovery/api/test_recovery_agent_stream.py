@@ -1,7 +1,5 @@
 """What a node sends to an agent that connects to it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Which servers `standby set --rebuild` replaces, and which callers may request it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """What a node reports about its own disk, files and hooks."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

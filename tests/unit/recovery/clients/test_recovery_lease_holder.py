@@ -1,7 +1,5 @@
 """The holder of the lease against a consensus that says what it is told to."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -1,7 +1,5 @@
 """Adopted recoveries on the journal of the real state machine (F5, F6, F8, F10)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What a node does by itself, and what it responds, with everything around it faked."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final
 

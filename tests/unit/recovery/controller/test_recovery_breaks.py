@@ -1,7 +1,5 @@
 """A mistake of ours in the middle of a recovery: it ends in a written state, and keeps no later one back."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

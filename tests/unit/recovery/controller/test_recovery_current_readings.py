@@ -1,7 +1,5 @@
 """What a recovery reads again before it decides who follows whom."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A former primary that does not respond is waited for, and fenced in the moment it wakes up."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

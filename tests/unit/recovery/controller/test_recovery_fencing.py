@@ -1,7 +1,5 @@
 """Where policy demands it, nobody is promoted before the former primary is known to take no writes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What the group has agreed on forbids a recovery where it is registered (F7): it is told, and not tried in vain."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import pytest

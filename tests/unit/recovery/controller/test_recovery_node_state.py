@@ -1,7 +1,5 @@
 """What a node knows: newer replaces older, never the other way round."""
 
-from __future__ import annotations
-
 import threading
 from collections import UserDict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What people decide reaches the group, and what holds is told with who says so."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import pytest

@@ -1,7 +1,5 @@
 """What the group agrees on is obeyed: where a recovery begins, where a successor is chosen, before each step."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final

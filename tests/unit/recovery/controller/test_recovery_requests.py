@@ -1,7 +1,5 @@
 """What people ask for: switchovers, forced failovers, cancelling; with everything around a node faked."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from datetime import timedelta

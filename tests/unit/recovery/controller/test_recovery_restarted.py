@@ -1,7 +1,5 @@
 """A published primary that came back read-only from a restart: when it is made writable, and when it is left so."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """One recovery under one lease: intent before act (F6), holds (F5), stopping (F8), handing over."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from lab.eventually import eventually

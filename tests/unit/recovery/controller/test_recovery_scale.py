@@ -1,7 +1,5 @@
 """Work that grows with the fleet is bounded, and keeps neither a failover nor the renewal of the lease waiting."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Hooks and stores along with a recovery: when each has its turn, and what its failure means."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from datetime import UTC, datetime

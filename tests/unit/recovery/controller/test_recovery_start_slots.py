@@ -1,7 +1,5 @@
 """A few recoveries run at a time; those that wait for their servers do not delay others."""
 
-from __future__ import annotations
-
 from services.recovery.controller.recoveries import StartSlots
 
 

@@ -1,7 +1,5 @@
 """Stops are written down at once, and told to the group until a leader took them (rule F8)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The automatic start of a replica that primacy's own change has left stopped."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.recovery.core.model.servers.record import StopCause

@@ -1,7 +1,5 @@
 """Times of replicated records stay in place when the record arrives again after a step of the wall clock."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

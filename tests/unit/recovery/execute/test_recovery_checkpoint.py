@@ -1,7 +1,5 @@
 """When the applier of a replica without GTID is stopped to tell where it is."""
 
-from __future__ import annotations
-
 from services.recovery.execute.applier import as_if_applied
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance

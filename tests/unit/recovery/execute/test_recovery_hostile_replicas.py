@@ -1,7 +1,5 @@
 """A failover beside dozens of hostile replicas, over MySQL's protocol; the servers are stand-ins."""
 
-from __future__ import annotations
-
 import errno
 import re
 import socket

@@ -1,7 +1,5 @@
 """Whoever waits for a server polls at once, and once more when the time is over."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Lanes of the executor: what takes long at one server keeps nobody waiting who asks another one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import select

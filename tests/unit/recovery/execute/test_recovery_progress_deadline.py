@@ -1,7 +1,5 @@
 """How long an applier is waited for."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.recovery.core.model.step import StepKind

@@ -1,7 +1,5 @@
 """Promotions of servers that respond in a hostile way: another one is chosen, and the recovery goes on."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Why a channel does not replicate, in words."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.recovery.execute.channels import rejoin_remedy, thread_errors

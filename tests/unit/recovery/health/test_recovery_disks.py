@@ -1,7 +1,5 @@
 """The warnings about disks and binary logs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A watcher of events misses none, whichever process it continues with."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The verdict is healthy only with evidence, and names what would prevent a failover."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from datetime import timedelta

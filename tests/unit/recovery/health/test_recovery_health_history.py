@@ -1,7 +1,5 @@
 """The history keeps the highest lag and the average write rate of each minute, and never invents a zero."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The work for a cluster is in proportion to its servers, and its dry run does not block the event loop."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

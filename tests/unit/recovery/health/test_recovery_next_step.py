@@ -1,7 +1,5 @@
 """The next step of an installation: its order, and the clusters that must not get one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

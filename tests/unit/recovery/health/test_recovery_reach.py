@@ -1,7 +1,5 @@
 """Which node counts as cut off from the servers."""
 
-from __future__ import annotations
-
 import pytest
 from primacy.recovery.v1.node_report_pb2 import NodeReport, Reach
 

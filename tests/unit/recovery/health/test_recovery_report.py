@@ -1,7 +1,5 @@
 """The report on a period: what was observed, by which node, and what was not."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

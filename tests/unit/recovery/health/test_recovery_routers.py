@@ -1,7 +1,5 @@
 """How the answers of routers enter the outage of a promotion, and the verdict on a site that is cut off."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """How many transactions each replica is behind."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from services.recovery.health.replicas import count_transactions_behind

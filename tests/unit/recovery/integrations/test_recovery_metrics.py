@@ -1,7 +1,5 @@
 """The metrics of hooks, stores and verifications."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """What a fleet file changes, keeps and refuses."""
 
-from __future__ import annotations
-
 import tomllib
 import unicodedata
 from dataclasses import replace

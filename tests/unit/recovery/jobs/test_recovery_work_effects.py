@@ -1,7 +1,5 @@
 """A request of planned work reports its effects, even if an error follows them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta

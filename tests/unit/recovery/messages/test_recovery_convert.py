@@ -1,7 +1,5 @@
 """What the journal keeps comes back as it was written, steps and all."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, cast

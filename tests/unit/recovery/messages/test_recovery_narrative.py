@@ -1,7 +1,5 @@
 """Messages, the command line, the console, metrics and the API say the same about a recovery from the journal."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Any text that a server reports can be stored, written into a statement, and shown."""
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The parts of a cluster's record mean the same to consensus, which stores them, and to their readers."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """What servers have to prove before they get a password."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """What a hostile server gets to see of the password, and how much it may send."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """Connections that fail, against sockets of our own; those that succeed are in the integration tests."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

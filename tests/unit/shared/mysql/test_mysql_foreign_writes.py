@@ -1,7 +1,5 @@
 """A MariaDB primary whose last write has the `server_id` of another server, as after the replay of a binary log."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

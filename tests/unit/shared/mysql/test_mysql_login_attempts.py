@@ -1,7 +1,5 @@
 """The connections of logins that a server has not answered."""
 
-from __future__ import annotations
-
 import socket
 
 from services.shared.mysql.login_attempts import Login, LoginAttempts

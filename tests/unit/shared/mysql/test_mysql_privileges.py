@@ -1,7 +1,5 @@
 """Which privileges a switchover lacks, by what `SHOW GRANTS` says."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.shared.mysql.dialect import Dialect

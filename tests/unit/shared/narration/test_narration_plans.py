@@ -1,7 +1,5 @@
 """What changes and policies give up, and when a plan is within the one that was confirmed."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """What no policy means, and which policies decline that."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

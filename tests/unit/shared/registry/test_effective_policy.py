@@ -1,7 +1,5 @@
 """The policy that holds, part by part, with where each part comes from."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The fleet file as people write it, and the lines of their mistakes."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Which settings of the fleet have a meaning."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.shared.registry.settings import KNOWN, setting_refusal

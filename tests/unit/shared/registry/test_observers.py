@@ -1,7 +1,5 @@
 """When enough nodes see what a recovery is meant for."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.shared.registry.observers import Observation, Observer, ObserverStanding

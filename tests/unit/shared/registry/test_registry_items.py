@@ -1,7 +1,5 @@
 """What is agreed on, as it changes, and what it says of instances."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Which channels from outside a cluster could continue on another member."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Listeners wait for an address that is taken for a moment."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """The steady clock and the wall clock."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

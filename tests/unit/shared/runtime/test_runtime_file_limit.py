@@ -1,7 +1,5 @@
 """A service with thousands of connections is not stopped by the limit that a shell begins with."""
 
-from __future__ import annotations
-
 import resource
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Log lines with texts that come from servers."""
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

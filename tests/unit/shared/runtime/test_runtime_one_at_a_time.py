@@ -1,7 +1,5 @@
 """What one thread at a time uses is closed once, and under nobody's hands."""
 
-from __future__ import annotations
-
 from services.shared.runtime.exclusive_resource import ExclusiveResource
 
 

@@ -1,7 +1,5 @@
 """Long work lets other tasks run."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Generator
 

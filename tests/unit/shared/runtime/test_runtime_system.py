@@ -1,7 +1,5 @@
 """The port to the operating system."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

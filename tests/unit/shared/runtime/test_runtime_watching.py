@@ -1,7 +1,5 @@
 """Watchers of a stream: in order, bounded, and ended with the process."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.shared.runtime.errors import WatcherTooSlow

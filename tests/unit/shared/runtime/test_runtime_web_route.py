@@ -1,7 +1,5 @@
 """Which proxy leads to a URL. Nothing is connected."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.shared.runtime.web_route import WebRoute

@@ -1,7 +1,5 @@
 """Snapshot files: what is written is read again, and what is wrong is named with its field."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

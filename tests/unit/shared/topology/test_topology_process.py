@@ -1,7 +1,5 @@
 """The name of a process decides whether a server has restarted; uptimes only if it is not reported."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

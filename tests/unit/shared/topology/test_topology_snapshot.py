@@ -1,7 +1,5 @@
 """A snapshot finds the same instances whether its indexes were made anew or carried over from the one before."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from hypothesis import given

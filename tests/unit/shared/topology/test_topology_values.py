@@ -1,7 +1,5 @@
 """Topology values: keys parse or are refused, positions order by number, and messages lose nothing."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

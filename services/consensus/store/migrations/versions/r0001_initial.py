@@ -6,8 +6,6 @@ are missing are created.
 Revision ID: 0001
 """
 
-from __future__ import annotations
-
 from alembic import op
 
 from services.consensus.store.tables import metadata

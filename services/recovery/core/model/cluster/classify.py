@@ -7,8 +7,6 @@ A mysqld process is identified by its start time. A *setback* is a set of transa
 lacked, usually because of a crash.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

@@ -9,8 +9,6 @@ standbys, and the active subcluster, which contains the primary. Data drift is e
 A new `Cluster` is built for each decision and each plan, so derived properties are computed on first use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta

@@ -7,8 +7,6 @@ The evidence for drift is transient: an operator removes the filter, or the posi
 keeps all drift until a rebuild, a row comparison or an operator clears it. `rules/drift.py` updates the record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from services.recovery.core.model.cluster.classify import find_new_setback

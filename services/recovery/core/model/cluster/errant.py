@@ -4,8 +4,6 @@
 GTID on the primary ends the difference.
 """
 
-from __future__ import annotations
-
 import enum
 
 from services.recovery.core.model.cluster.cluster import Cluster

@@ -1,7 +1,5 @@
 """What a primacy node has for its recoveries, apart from SQL: hooks, key-value stores, routers and agents. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta

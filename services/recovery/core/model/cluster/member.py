@@ -1,7 +1,5 @@
 """One server of a cluster: its stored record together with its last probe result. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from services.recovery.core.model.cluster.classify import ABSENT, NEW_PROCESS, State

@@ -12,8 +12,6 @@ ahead of D:
 - `replicas` is also B, D and C, but the channel of C is rewritten to name A. Use it to compare positions.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace

@@ -17,8 +17,6 @@ as unknown. Example:
 3. When it has ended, the record has `PROCESS-compared`, so the same trace starts no second verification.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

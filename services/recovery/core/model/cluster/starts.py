@@ -7,8 +7,6 @@ result, because neither the server nor its agent responds after a power cut. A s
 writable.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from services.recovery.core.model.operations import dialect_of

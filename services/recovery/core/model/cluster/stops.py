@@ -4,8 +4,6 @@ primacy restarts replication only after a transient stop, so a cause counts as t
 proves that.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Final
 

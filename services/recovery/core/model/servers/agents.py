@@ -4,8 +4,6 @@ An agent can serve the binary log of a crashed primary to a replica (a *rescue*)
 the end of that log (a *rewind*), and block the server's port with a packet filter.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field, replace
 from datetime import timedelta

@@ -10,8 +10,6 @@ A wrong position would skip or repeat changes without an error, so any doubt cau
 marked as having data drift until its rows have been compared. See `docs/reference/without-gtids.md`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple

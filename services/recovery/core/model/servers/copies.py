@@ -1,7 +1,5 @@
 """Checks whether agents can copy one MariaDB server (the donor) to another, and computes the copy's GTIDs. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

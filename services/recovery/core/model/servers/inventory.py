@@ -7,8 +7,6 @@ For example, the copy is at GTID 90 and lacks a table that the donor had at GTID
 of the transactions 91-100 may have created that table.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

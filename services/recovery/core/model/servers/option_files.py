@@ -1,7 +1,5 @@
 """The option file that the agent of a MariaDB server keeps for primacy. Pure. See `docs/how-to/agent.md`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -7,8 +7,6 @@ the IO thread restarts. So a lost replica with unapplied changes is not detached
 operator can apply the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import timedelta

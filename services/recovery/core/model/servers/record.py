@@ -5,8 +5,6 @@ restart erases. A *note* is a changed `MemberRecord` that recovery writes to the
 identified by its start time in Unix seconds, so a different value means that the server has restarted.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field, replace
 from datetime import datetime

@@ -6,8 +6,6 @@ checks whether the source still has the transactions that the replica lacks.
 A re-point must not change any setting of the channel; differences between two readings are reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import fields, replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The base of APPLY, CATCH_UP and REPOINT, which all wait for the applier (SQL thread) of a replica. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import timedelta
 

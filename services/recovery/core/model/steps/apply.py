@@ -1,7 +1,5 @@
 """APPLY: a replica applies its relay log. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """ATTACH: a server that came back, or a copy, becomes a replica of the primary. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import timedelta
 

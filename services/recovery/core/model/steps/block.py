@@ -4,8 +4,6 @@ Before the block, a client drain gives the sessions of applications time to end.
 recently: it probably serves one request, and ends by itself. An old session probably belongs to a connection pool.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

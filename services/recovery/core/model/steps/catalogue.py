@@ -4,8 +4,6 @@ To add a kind of step, add a member to `StepKind` and to its enum in `recovery.p
 package. The class names the functions that run it; see `Command.handler` and `Command.sql_handler`.
 """
 
-from __future__ import annotations
-
 import pkgutil
 from collections.abc import Callable
 from importlib import import_module

@@ -1,7 +1,5 @@
 """CATCH_UP: a replica fetches its missing transactions from another server, before its promotion. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """CHANGE and UNDO: a step of a requested topology change, and its rollback. Pure."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from services.recovery.core.model.operations import Operation, StartReplica, StopReplica, WaitForReplication

@@ -1,7 +1,5 @@
 """CHOOSE: the choice of a server, with its reason. Pure."""
 
-from __future__ import annotations
-
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.model.steps.command import Command
 

@@ -9,8 +9,6 @@
 - The undo of a step is the list of operations that roll it back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta

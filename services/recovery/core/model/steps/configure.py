@@ -1,7 +1,5 @@
 """CONFIGURE and SEMI_SYNC: the settings on which durability depends. Pure."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from services.recovery.core.model.operations import (

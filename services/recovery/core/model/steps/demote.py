@@ -1,7 +1,5 @@
 """DEMOTE: the old primary of a switchover gets a channel that replicates from the new primary. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """DETACH: a server loses its source. Pure."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from services.recovery.core.model.operations import ChangeSource, StopReplica

@@ -8,8 +8,6 @@ A fence makes a server read-only and disconnects its clients. The order of its s
 4. So the fence first disconnects the clients with `offline_mode`, and disables semi-sync only afterwards.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final

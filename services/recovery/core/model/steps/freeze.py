@@ -1,7 +1,5 @@
 """FREEZE: a replica stops receiving, so that its position no longer changes. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """HOOK: a hook is called. This module is pure, and `integrations/hooks/` makes the call."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from services.recovery.core.model.hooks import HookCall

@@ -4,8 +4,6 @@ The old primary only tries the login. A replica either moves below the target, o
 `procedures/logins.py`.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Final
 

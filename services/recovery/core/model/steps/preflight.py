@@ -1,7 +1,5 @@
 """PREFLIGHT: the checks before any change. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

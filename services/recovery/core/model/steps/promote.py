@@ -4,8 +4,6 @@ Scheduled events move with the promotion. Replication disables every event on a 
 source. So the new primary enables only the events that were running on the old primary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from datetime import timedelta

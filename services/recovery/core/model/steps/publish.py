@@ -3,8 +3,6 @@
 They change no server. The runner publishes, `integrations/publish/` updates stores, and `clients/routers.py` waits.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 

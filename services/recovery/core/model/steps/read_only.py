@@ -1,7 +1,5 @@
 """MAKE_READ_ONLY and MAKE_WRITABLE: `read_only` is switched on a server that keeps its role. Pure."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from services.recovery.core.model.operations import SetReadOnly

@@ -1,7 +1,5 @@
 """INVENTORY, PREPARE, EXPORT, COPY and COMPARE: the data of a server is replaced with a copy. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """RECONNECT: a replica connects to its source again. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """REPOINT: a replica, or the old primary of a switchover, gets a new source. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Final

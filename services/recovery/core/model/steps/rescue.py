@@ -1,7 +1,5 @@
 """RESCUE and END_RESCUE: a replica fetches the last transactions of a dead primary from its agent. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields, replace
 from datetime import datetime, timedelta
 

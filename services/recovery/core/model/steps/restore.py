@@ -1,7 +1,5 @@
 """RESTORE: the rollback of a failover or a switchover on one server. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from itertools import chain

@@ -1,7 +1,5 @@
 """KILL, REWIND and CHECK_ROWS: the commits that a former primary never acknowledged are rolled back. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

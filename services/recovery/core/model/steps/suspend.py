@@ -1,7 +1,5 @@
 """SUSPEND: stops the writes of a primary whose commits wait for a replica, so that a replica can be added. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Final

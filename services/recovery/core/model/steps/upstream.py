@@ -1,7 +1,5 @@
 """UPSTREAM: channels from outside the cluster. Pure."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from services.recovery.core.model.step import StepKind

@@ -1,7 +1,5 @@
 """VERIFY: servers are read again, and compared with the plan. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import timedelta
 

@@ -4,8 +4,6 @@
 See `docs/reference/safety.md#the-choice-of-a-replica`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 These checks never compare replicas. Anything that only makes one promotion worse than another belongs in `outcome.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -18,8 +18,6 @@ itself. db3 has received p:1-105.
     missing_gtids[db2]         p:101-105     `available_gtids` without `everything`
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Between two probes, any replica can get ahead of the others, so the present posi
 first levels the positions, and then tries each replica as the only one with the last write.
 """
 
-from __future__ import annotations
-
 import enum
 import sys
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 All steps are in one lane, so only one replica at a time reconnects, and the others still acknowledge commits.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Planners and their helpers raise `Refused` if the change is impossible or forbidden.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final

@@ -7,8 +7,6 @@ The cluster works between any two steps, so no step is undone. A plan contains o
 need, so a repeated request continues where the last one stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta

@@ -4,8 +4,6 @@ A detached replica has `//host` as its source, which cannot exist. The other set
 reattached.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace

@@ -7,8 +7,6 @@ later: a start must not be queued behind it, because it could run after a failov
 gets the stop cause `STOPPING` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

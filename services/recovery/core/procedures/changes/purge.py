@@ -1,7 +1,5 @@
 """Plans a purge of binary logs, for an operator or for the policy. Pure. The rules are in `safety/binary_logs.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Plans changes of a replica's channel: its threads, delay, positioning and semi-synchronous settings. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from services.recovery.core.model import sequences

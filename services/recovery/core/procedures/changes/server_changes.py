@@ -5,8 +5,6 @@ empty ones on the primary: all servers then have the same GTIDs, so the replica 
 That hides a difference in the data, so it is refused for transactions that change data, unless an operator insists.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Final

@@ -4,8 +4,6 @@ In the model, every step succeeds if its server responds, and has the effect tha
 `Command.assume`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Generator, Iterator
 from dataclasses import replace

@@ -16,8 +16,6 @@ of a hold are left, it is sent, because a new leader finds that hold in the jour
 While consensus transfers leadership, the lease remains valid for the running step only.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass

@@ -15,8 +15,6 @@ The runner and the dry run use the same machine. The classes in `model/steps/` h
 - A long recovery, such as a rebuild, runs the purges of binary logs that become due meanwhile as further steps.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace

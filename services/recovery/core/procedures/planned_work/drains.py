@@ -10,8 +10,6 @@ A switchover, a copy or the closing of sessions runs as a recovery. Its ID is st
 starts, so a new leader finds that recovery instead of starting a second one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta

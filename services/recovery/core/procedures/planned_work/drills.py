@@ -1,7 +1,5 @@
 """Decides whether a drill, which is a scheduled switchover, runs, and when the next drill is due."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final

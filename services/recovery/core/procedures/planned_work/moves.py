@@ -1,7 +1,5 @@
 """The input of planned work, and the moves that it returns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -7,8 +7,6 @@ server is drained, and whether its work has succeeded. After an interruption, on
 successful is repeated. Functions raise `WorkRefused` with the reason and the remedy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta

@@ -4,8 +4,6 @@ Until the primary is upgraded, the upgrade can be abandoned. Afterwards, a serve
 from it. The comparison needs no list of what each version has removed, because the upgraded server shows it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final
 

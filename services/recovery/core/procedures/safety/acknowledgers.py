@@ -1,7 +1,5 @@
 """Says what a primary loses when a plan takes away replicas that acknowledge its commits. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from services.recovery.core.model.cluster.cluster import Cluster

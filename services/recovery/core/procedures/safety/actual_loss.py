@@ -1,7 +1,5 @@
 """Measures what a failover has lost once its old primary has returned, and corrects the estimate. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta

@@ -12,8 +12,6 @@ A server also keeps its logs from its first errant or lost transaction on, becau
 A purge is described by a *count*: the number of files that it deletes, oldest first.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ The record calls a write freeze a `Closure`. Example:
 3. db2 becomes writable only when the operator ends the freeze.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from services.recovery.core.model.cluster.cluster import Cluster

@@ -6,8 +6,6 @@ waits for a replica and for the disk (the *trial*). Until then the cluster is *n
 another proof that it loses nothing.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final

@@ -28,8 +28,6 @@ Example of why the fact is committed first:
 3. The last probe of db1 may still show semi-sync. Without the record, a failover to db2 could claim to lose nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import Final

@@ -7,8 +7,6 @@ Every recovery that sets semi-sync, such as a promotion or a rejoin, takes the s
 stored state (`Cluster.remembered`) tells a later failover which replicas it must read to prove that nothing was lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

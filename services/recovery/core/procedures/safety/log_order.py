@@ -11,8 +11,6 @@ Example:
    loss of the failover is unknown.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import permutations

@@ -6,8 +6,6 @@ old primary has returned. A loss that cannot be proven is reported as unknown, n
 In the examples, db1 is the old primary, and db2 and db3 are its replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from datetime import timedelta

@@ -13,8 +13,6 @@ A proof by semi-sync is *provisional* ("none so far") unless the old primary was
 db3 are its replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

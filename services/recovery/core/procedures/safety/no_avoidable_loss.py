@@ -8,8 +8,6 @@ To *abandon* a transaction is to make a server writable that lacks it. A *holder
 transaction. In the examples, db1 is the old primary, and db2 and db3 are its replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ The leader of a group that acts claims a few servers of each cluster. The group 
 any other one only observes, so that two groups never both give way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

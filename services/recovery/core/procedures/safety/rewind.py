@@ -9,8 +9,6 @@ starts, so that crash recovery rolls those commits back. Example:
 4. No client saw 101 committed, and no other member has it. The agent cuts it from the log, and db1 can rejoin.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime
 from typing import Final

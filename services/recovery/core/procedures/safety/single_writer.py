@@ -9,8 +9,6 @@ Example:
    promotion is refused.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from dataclasses import dataclass

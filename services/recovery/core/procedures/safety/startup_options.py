@@ -11,8 +11,6 @@ An option file is read at the next start, when the server may have another role.
 every role: the server never starts with source-side semi-sync. Their values can still depend on its present source.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Final

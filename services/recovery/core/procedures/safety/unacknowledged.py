@@ -1,7 +1,5 @@
 """Classifies the extra transactions of a former primary by whether a client may have seen them committed. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final

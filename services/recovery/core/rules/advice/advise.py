@@ -7,8 +7,6 @@ Every `advise_*` function in this package returns `Advice`: the recommended opti
 advice means that the function knows no remedy, so `a or b` falls back to `b`, and `a | b` offers both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 

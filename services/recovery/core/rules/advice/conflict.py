@@ -5,8 +5,6 @@ an errant transaction, stops with error 1062, lags, and is unfit for a promotion
 they have one cause, so all get the same advice: a rebuild. Deleting the row would leave the errant transaction.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.recovery.core.model import advised

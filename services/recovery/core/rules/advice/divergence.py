@@ -1,7 +1,5 @@
 """Advice for a server whose transactions or rows differ from those of the primary. Pure."""
 
-from __future__ import annotations
-
 from services.recovery.core.model import advised
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.errant import (

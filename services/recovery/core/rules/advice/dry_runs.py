@@ -4,8 +4,6 @@ A topology change or a promotion is advised only if its dry run passes on the la
 known to remove the obstacle. Otherwise the function returns empty advice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final

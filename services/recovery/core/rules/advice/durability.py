@@ -1,7 +1,5 @@
 """Advice for commits that hang for lack of a semi-sync replica, or that are not protected by one. Pure."""
 
-from __future__ import annotations
-
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.cluster.cluster import Cluster

@@ -1,7 +1,5 @@
 """Advice for a cluster whose primary has failed or takes no writes. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from services.recovery.core.model import advised

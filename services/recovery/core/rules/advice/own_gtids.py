@@ -7,8 +7,6 @@ Only `RESET MASTER` removes the GTID. It changes neither the rows, nor `gtid_sla
 The replica keeps its data drift until its rows are compared, so a real write is not hidden by this.
 """
 
-from __future__ import annotations
-
 from services.recovery.core.model import advised
 from services.recovery.core.model.operations import StartReplica, StopReplica, Threads, dialect_of, render_sql
 from services.recovery.core.rules.decision.decision import DecisionInput

@@ -1,7 +1,5 @@
 """What analysis has reported about a server, as the input of advice. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from services.recovery.core.model.cluster.errant import ErrantContent

@@ -1,7 +1,5 @@
 """Advice for a recovery that its dry run refuses, or whose last attempt has failed. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final

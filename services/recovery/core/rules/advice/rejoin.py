@@ -1,7 +1,5 @@
 """Advice that makes a server a replica again: a rejoin keeps its data, and a rebuild replaces it. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Advice for a replica that is down, stopped, detached, lagging or unfit. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.recovery.core.model import advised

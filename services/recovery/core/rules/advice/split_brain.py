@@ -1,7 +1,5 @@
 """Advice for a cluster in which a server besides the primary takes writes, or may have taken some. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import reduce
 from operator import or_

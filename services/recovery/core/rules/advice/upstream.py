@@ -1,7 +1,5 @@
 """Advice for an upstream: a channel on which the primary replicates from outside its cluster. Pure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from services.recovery.core.model import advised

@@ -1,7 +1,5 @@
 """Decides which newly discovered servers join a cluster's stored member list, and which members leave it. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from services.recovery.core.model.cluster.cluster import Cluster

@@ -5,8 +5,6 @@ knows them; a refused request is known only to the node that received it. A reco
 replicated journal instead, where `RecoveryFilter` finds it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ A *finding* is a detected problem of one server. A rule turns it into an `Action
 a `Wait`, which reports why no recovery starts. A *note* is the new stored record of one member.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

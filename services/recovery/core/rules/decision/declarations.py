@@ -4,8 +4,6 @@ Each function takes fresh probe results of the servers. It returns the change as
 `DeclarationRefused` with the reason and the remedy.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace

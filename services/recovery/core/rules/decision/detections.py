@@ -10,8 +10,6 @@ them for all but the most recent detections, and repeats those calls. So hooks a
 has the same idempotency key if both nodes saw the same detection time.
 """
 
-from __future__ import annotations
-
 import enum
 import uuid
 from collections.abc import Collection, Iterable

@@ -1,7 +1,5 @@
 """Determines which server is the primary of a cluster, from the recorded primary and the discovered topology. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace

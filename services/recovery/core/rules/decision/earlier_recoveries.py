@@ -17,8 +17,6 @@ When a cooldown or a backoff expires, a failover still waits for the next probe,
 since its last probe.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta

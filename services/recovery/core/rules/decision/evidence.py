@@ -1,7 +1,5 @@
 """Determines from probe results whether a primary has failed, and which transactions it lost in a restart. Pure."""
 
-from __future__ import annotations
-
 from services.recovery.core.model.cluster.classify import State, find_lost_from_record, find_new_setback
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.member import Member

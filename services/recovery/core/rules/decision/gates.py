@@ -12,8 +12,6 @@ The maintenance modes (the global switch, a pause and a downtime) stop changes o
 recorded primary writable: only primacy ends the wait of its commits, and opens it after a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

@@ -7,8 +7,6 @@ A former primary also counts as back while it awaits or undergoes a rebuild only
 saw committed. A rebuild can take hours, and is unrelated to the cause of the failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Final

@@ -6,8 +6,6 @@ role is stored before the SQL statement that relies on it is sent, and outlives 
 Data drift is explained in `cluster/drift.py`.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace

@@ -3,8 +3,6 @@
 As in `declarations.py`, a function raises `DeclarationRefused` with the reason and the remedy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 

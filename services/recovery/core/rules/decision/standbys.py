@@ -5,8 +5,6 @@ one recovery at a time cover both. Only its list of members is stored. The stand
 is the member whose source is outside the standby.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

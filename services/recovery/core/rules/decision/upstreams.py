@@ -1,7 +1,5 @@
 """Records upstreams (channels from outside the cluster), and finds members whose channels differ from them. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ server, so no failover has to wait for it or roll it back. It starts again from 
 has a new applier conflict, or gets a new cause of data drift (see `cluster/drift.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta

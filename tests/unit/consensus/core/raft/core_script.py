@@ -30,8 +30,6 @@ clock is one for all members and moves only by `wait`, `idle` and `campaign`. Di
 Regenerate the expected output with `python -m tests.unit.consensus.core.raft.core_script FILE ...`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """What a leader changes in the group by itself (M3), and when it would."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What of the log may be compacted (N1)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

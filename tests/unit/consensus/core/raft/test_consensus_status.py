@@ -1,7 +1,5 @@
 """What a member says stands in its way, and what operators should look at (19)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """E14: timers grow after repeated timeouts, and shrink again. `backoff_checks` has the scenarios with mutants."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.raft.backoff import STABLE_NS, Backoff

@@ -1,7 +1,5 @@
 """The rate of a peer's clock, from readings whose moment is known to within a round trip (L5)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

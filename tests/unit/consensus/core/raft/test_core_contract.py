@@ -1,7 +1,5 @@
 """What the core promises whoever drives it: determinism, stops, bounds, settings (C3, C4, R8, T2)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Comparing state digests (A4)."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.raft.digests import KEPT, DigestPoll, OwnDigests

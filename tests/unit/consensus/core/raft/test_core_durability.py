@@ -1,7 +1,5 @@
 """Persist batches and what a notice of durability proves (C1, C2, S1)."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.raft.events import Persisted

@@ -1,7 +1,5 @@
 """A follower whose log begins behind a mark takes any part of its leader's log (R1, R3, N1)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

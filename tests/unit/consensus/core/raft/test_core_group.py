@@ -1,7 +1,5 @@
 """What the core makes of the group: who counts, who waits, what heartbeats tell."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

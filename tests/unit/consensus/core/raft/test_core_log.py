@@ -1,7 +1,5 @@
 """The log, majorities, and the generator of the core."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Configurations of a log, and which change of the group may be made."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

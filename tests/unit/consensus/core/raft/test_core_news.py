@@ -1,7 +1,5 @@
 """What a leader need not look at at once: nothing follows from it but a longer lease."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """What a leader makes of what a peer answers, and how much it sends (R3, R4, R8)."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.raft.core import RaftCore

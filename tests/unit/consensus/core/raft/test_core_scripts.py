@@ -1,7 +1,5 @@
 """Scenarios of the Raft core, one script each; their names and first lines name the rules."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

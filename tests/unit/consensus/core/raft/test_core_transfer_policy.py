@@ -1,7 +1,5 @@
 """When a leader hands over by itself."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Recoveries that somebody has taken note of block no other, and say who it was."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A field that a release has added changes no byte until it is used (A4)."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import pytest

@@ -1,7 +1,5 @@
 """The audit log in the state machine: it stays small, and members of an older release agree without it."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.state import audit

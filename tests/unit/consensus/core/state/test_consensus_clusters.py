@@ -1,7 +1,5 @@
 """The records of clusters: what a publication, a note and a restore do to roles."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

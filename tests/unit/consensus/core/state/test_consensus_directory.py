@@ -1,7 +1,5 @@
 """The directory: epochs, former primaries, what is found and what is made."""
 
-from __future__ import annotations
-
 import msgspec
 
 from services.consensus.core.state.commands import PublishPrimary

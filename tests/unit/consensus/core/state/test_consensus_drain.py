@@ -1,7 +1,5 @@
 """When leadership may be handed over for all that lease holders do."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

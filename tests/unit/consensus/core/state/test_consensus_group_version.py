@@ -1,7 +1,5 @@
 """The version of the group: one for all, from one log index on (A3)."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.errors import VersionNotSupported

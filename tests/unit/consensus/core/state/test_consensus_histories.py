@@ -1,7 +1,5 @@
 """Any history of any commands: every member does the same, rows are the whole state, a restart changes nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

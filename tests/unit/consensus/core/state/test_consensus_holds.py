@@ -1,7 +1,5 @@
 """Holds and tokens of an adopted recovery: what a newer executor may touch, and when (F5, F6, F7, F10)."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.errors import Downtimed, HoldOpen, PolicyChanged, RecoveriesDisabled, RecoveryOpen

@@ -1,7 +1,5 @@
 """The journal: one open recovery per cluster, tokens, repetition, anti-flapping."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

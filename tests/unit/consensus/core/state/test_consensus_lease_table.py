@@ -1,7 +1,5 @@
 """The lease table: who holds what, and when it ends."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.errors import LeaseHeld

@@ -1,7 +1,5 @@
 """The state machine: what entries do, alike on every member."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -4,8 +4,6 @@ When this fails, rows or answers have another form than before. Members that run
 let the new form begin with a new group version.
 """
 
-from __future__ import annotations
-
 from services.consensus.core.raft.model import Configuration, RaftMember, configuration_of
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,

@@ -1,7 +1,5 @@
 """Requests take effect once: the answer is kept by request id, for a day of machine time (P1, P2)."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.errors import ItemUnknown

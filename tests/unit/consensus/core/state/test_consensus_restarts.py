@@ -3,8 +3,6 @@
 Digests are compared between members (A4): one that depended on the order would put members in quarantine for nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """A restored state serves nothing that the lost group may have changed, and none of its numbers goes back."""
 
-from __future__ import annotations
-
 from primacy.recovery.v1 import recovery_pb2
 
 from services.consensus.core.errors import RecoveriesDisabled

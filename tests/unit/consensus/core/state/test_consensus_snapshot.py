@@ -1,7 +1,5 @@
 """Snapshots as bytes: what goes in comes out, and nothing else is taken (N3, N6)."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

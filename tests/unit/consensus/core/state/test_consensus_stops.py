@@ -1,7 +1,5 @@
 """Stops of executors that lost their lease are kept with the record they belong to (F8)."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.consensus.core.errors import TooManyStops

@@ -1,7 +1,5 @@
 """What operators and the group say of instances, and what is not followed."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from dataclasses import replace

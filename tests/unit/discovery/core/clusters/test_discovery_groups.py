@@ -1,7 +1,5 @@
 """Replication groups, several sources, rings, and servers that somebody only guessed at."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

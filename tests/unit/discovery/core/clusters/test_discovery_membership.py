@@ -1,7 +1,5 @@
 """The record of a cluster gives instances their cluster and their role; other replicas are only proposed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Galera clusters by what a member shows: one group of writers, whose members may not show their addresses."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Servers that respond and yet do not do their work."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A gap in the binary log of a MariaDB replica shows a skip whose other traces a restart has erased."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import timedelta

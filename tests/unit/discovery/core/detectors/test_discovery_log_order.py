@@ -1,7 +1,5 @@
 """The binary log of a MariaDB primary shows whether it has the last writes of its predecessor before its own."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

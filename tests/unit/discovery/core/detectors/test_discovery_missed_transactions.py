@@ -1,7 +1,5 @@
 """A replica is marked only for transactions that its applier has passed, and that it still lacks later."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """When a read-only server counts as a writer."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final

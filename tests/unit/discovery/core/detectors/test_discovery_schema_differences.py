@@ -1,7 +1,5 @@
 """Differences between schemas that the default servers of the lab cannot show."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.discovery.core.detectors.schema_differences import Objects, find_schema_differences

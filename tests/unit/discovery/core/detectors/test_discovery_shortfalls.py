@@ -1,7 +1,5 @@
 """Comparisons raise no alarm for what is on its way, and keep one after a promotion."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Which responses count as unchanged, and which of them are kept."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How far a hostile server can lead: it names any number of endpoints, and answers at all of them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from services.discovery.core.model import DirectoryEntry, ProbeLimits, StoredTopology

@@ -1,7 +1,5 @@
 """A server of one cluster that claims to be, or to follow, a server of another cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 

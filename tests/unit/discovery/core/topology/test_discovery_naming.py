@@ -1,7 +1,5 @@
 """What the resolver says of hosts: what is believed, how long, what it means for instances; the real resolver too."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from dataclasses import replace

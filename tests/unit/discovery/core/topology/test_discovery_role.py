@@ -1,7 +1,5 @@
 """Who leads although it has channels: what the servers do decides, and where that does not, the directory."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.discovery.core.model import DirectoryEntry, ProbeFailure, ProbeLimits

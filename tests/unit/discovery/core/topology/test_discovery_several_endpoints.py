@@ -1,7 +1,5 @@
 """One server that is reached under several endpoints, and servers that have one UUID by accident."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Iterable

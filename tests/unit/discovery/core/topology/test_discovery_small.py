@@ -1,7 +1,5 @@
 """Crawling, forgetting, feeds, pages, identities, urgency."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

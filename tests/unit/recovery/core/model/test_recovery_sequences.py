@@ -1,7 +1,5 @@
 """A statement without a channel name applies to all channels, also to an upstream that an operator has stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

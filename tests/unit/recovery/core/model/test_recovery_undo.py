@@ -1,7 +1,5 @@
 """The statements that undo a step: what was so before is so again, and nothing else."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

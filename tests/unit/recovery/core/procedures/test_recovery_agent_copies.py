@@ -1,7 +1,5 @@
 """When a MariaDB server `b` is copied by agents, and from which donor."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

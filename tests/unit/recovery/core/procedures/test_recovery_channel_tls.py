@@ -1,7 +1,5 @@
 """A new channel gets TLS only if no later promotion would break it."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.recovery.core.model.servers.replicate_from import why_not_replicate_from, with_tls_if_offered

@@ -1,7 +1,5 @@
 """Once the replicas follow a successor: it waits for acknowledgements as before, and lost replicas are seen to."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

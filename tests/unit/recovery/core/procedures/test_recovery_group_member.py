@@ -1,7 +1,5 @@
 """Where the replicas of a dead group member go: `g(r s)` of the group `g h k`, where `g` dies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

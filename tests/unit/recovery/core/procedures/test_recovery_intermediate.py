@@ -1,7 +1,5 @@
 """Where the replicas of a dead intermediate go: `p -> i(r s), x, y`, where `i` dies."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """The next leader takes over late: applications already write to the old primary again."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Plans for servers whose GTID sets have megabytes: what they cost must not grow with the sets."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from services.shared.topology.instance import Instance

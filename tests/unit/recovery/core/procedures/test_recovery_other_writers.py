@@ -1,7 +1,5 @@
 """Before a promotion, a writable replica is made read-only by the mildest step that works."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

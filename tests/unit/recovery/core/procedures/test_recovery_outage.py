@@ -1,7 +1,5 @@
 """When the stated outage begins and ends: with commits that wait for a replica, and after the loss of a leader."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

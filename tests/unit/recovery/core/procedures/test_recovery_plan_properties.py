@@ -1,7 +1,5 @@
 """What holds of every plan, whatever the replicas are like."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from datetime import timedelta

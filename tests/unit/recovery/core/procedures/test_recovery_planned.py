@@ -1,7 +1,5 @@
 """Recoveries that do one step after the other: read-only primaries."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Whom a failover promotes, who is refused, who is lost, and what is executed where."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 from datetime import timedelta

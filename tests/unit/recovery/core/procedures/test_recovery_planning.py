@@ -1,7 +1,5 @@
 """Co-primaries, semi-synchronous replicas, read-only primaries, switchovers: what is planned, what is refused."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """What holds for every procedure: its dry run equals its run, any leader completes it, and the guards apply."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from itertools import count

@@ -1,7 +1,5 @@
 """Replicas of a source nobody reaches connect anew: who, how often, and what is waited for afterwards."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final

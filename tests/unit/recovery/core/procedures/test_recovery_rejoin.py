@@ -1,7 +1,5 @@
 """How a former primary `p` follows the current primary `n` again, and when it does not."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

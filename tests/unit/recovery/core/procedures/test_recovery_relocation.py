@@ -1,7 +1,5 @@
 """The replicas of a dead server are moved, `p -> i(r s) x`; any leader may go on."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Two-step promotion: who replaces the replica that has most, and what becomes of the others."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Each condition of a rewind, of the kill before it, and of the check after it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Whether a replica is re-pointed to the name of its new source, or to its address, and whether that serves it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

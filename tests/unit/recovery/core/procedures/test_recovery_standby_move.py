@@ -1,7 +1,5 @@
 """The dry run of a move within a standby, on readings in the arbitrary order of discovery."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from functools import partial
 

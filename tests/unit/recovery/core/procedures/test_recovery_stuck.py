@@ -1,7 +1,5 @@
 """The most advanced replica does not apply what it received, and nobody else has all of that."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """A primary that died with all its replicas: who is below them is all that is left."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

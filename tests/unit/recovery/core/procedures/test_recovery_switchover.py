@@ -1,7 +1,5 @@
 """A switchover on values: its order, what it refuses, how it is put back, and that any leader can take it over."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta

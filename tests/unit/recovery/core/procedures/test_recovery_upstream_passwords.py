@@ -1,7 +1,5 @@
 """Which channels get the password of an upstream from the nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

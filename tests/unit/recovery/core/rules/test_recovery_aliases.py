@@ -1,7 +1,5 @@
 """Decisions about MariaDB members whose identity is derived from another endpoint than their present one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

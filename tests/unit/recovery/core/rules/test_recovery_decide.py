@@ -1,7 +1,5 @@
 """The tables of `decide`, row by row: a record and readings, and what follows from them."""
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """A stop that the server completes after its change has failed is primacy's to undo."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

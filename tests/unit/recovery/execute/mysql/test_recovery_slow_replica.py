@@ -1,7 +1,5 @@
 """Replicas that delay a failover as long as they can: it waits for each of them once, and for a limited time."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import replace

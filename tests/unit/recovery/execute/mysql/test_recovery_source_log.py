@@ -1,7 +1,5 @@
 """What the binary log of an old primary shows of its data."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.recovery.execute.mysql.queries import shows_change

@@ -1,7 +1,5 @@
 """Detection hooks: once per detection, by whoever leads; and what a refusal of theirs means."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final

@@ -1,7 +1,5 @@
 """Programs, services and URLs as hooks: how each ends, and that none outlasts its time."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """What hooks are told, as variables, as placeholders and as message; and which file of hooks is one."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

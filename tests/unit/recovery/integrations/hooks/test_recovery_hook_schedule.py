@@ -1,7 +1,5 @@
 """Which hooks each kind of recovery calls, and which are left."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """What people are told about a recovery, who gets it, and the trace that it leaves."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

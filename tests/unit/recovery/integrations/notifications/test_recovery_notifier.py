@@ -1,7 +1,5 @@
 """The group sends one message about each event, although the node that ended a recovery may die first."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager

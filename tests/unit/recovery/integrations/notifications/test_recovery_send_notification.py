@@ -1,7 +1,5 @@
 """Messages to people contain texts of servers, which may be hostile."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

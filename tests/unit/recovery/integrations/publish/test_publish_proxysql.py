@@ -1,7 +1,5 @@
 """The rows of a ProxySQL follow a cluster, and stay as they are where primacy does not understand them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """One store is kept right, whatever happens to it."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import socket

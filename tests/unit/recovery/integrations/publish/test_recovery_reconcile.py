@@ -1,7 +1,5 @@
 """What stores should say, and what is written to one that says something else."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Rotation of files with secrets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from services.recovery.__main__ import Inputs

@@ -1,7 +1,5 @@
 """Settings: durations carry a unit, endpoints a port, and an unknown variable stops the start."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 from typing import Annotated

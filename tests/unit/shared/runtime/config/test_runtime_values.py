@@ -1,7 +1,5 @@
 """Each parser accepts what people type, and what primacy prints."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Who changed what: each call that changes something has one record, and none waits for it or fails because of it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """What one caller may ask for at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Operators of some clusters: what a request changes decides, and what nobody can tell is refused."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Channels of ours on networks that are not as quick as this machine."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """gRPC's threads would race with the `exec` of a forked child, and abort about one in 2,000."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

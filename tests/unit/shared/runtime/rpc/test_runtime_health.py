@@ -1,7 +1,5 @@
 """Health and reflection, as load balancers, orchestrators and generic clients ask for them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Whether a server and the clients of the suite agree on how often they may ask for a sign of life."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Pages of lists: put together they are the list, whatever changes between two of them."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

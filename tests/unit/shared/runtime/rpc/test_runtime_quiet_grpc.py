@@ -1,7 +1,5 @@
 """gRPC's own lines do not mix with ours on standard error."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

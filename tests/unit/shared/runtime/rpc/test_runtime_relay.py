@@ -1,7 +1,5 @@
 """A relayed call has the same caller, result and audit record as a direct one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Watchers share the stream of a service, and still get what a stream of their own would give them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

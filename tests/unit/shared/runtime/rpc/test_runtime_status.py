@@ -1,7 +1,5 @@
 """Errors as callers get them: one ErrorInfo, the right code, and never the text of what we did not expect."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """The conversion of timestamps between the clocks of a service and its callers."""
 
-from __future__ import annotations
-
 import importlib
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """On the port with the TLS front, a token suffices, and a certificate means what it means on any other port."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

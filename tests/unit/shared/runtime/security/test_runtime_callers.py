@@ -1,7 +1,5 @@
 """Who makes a call, on loopback: the kernel names the Unix user, and another one needs a role."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A node renews its own certificate, and a certificate can carry a role."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Who may call what: each method has a role, each certificate too, and the server compares them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager

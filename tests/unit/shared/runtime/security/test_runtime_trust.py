@@ -1,7 +1,5 @@
 """Which certificates a node accepts, and with which role."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The listener that tells Prometheus what a process counts."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

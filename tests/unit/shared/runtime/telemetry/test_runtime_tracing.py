@@ -1,7 +1,5 @@
 """Which calls are traced, what their spans say, and how log lines name the trace."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The cluster as one value: its members with their readings, and what a plan may assume about it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

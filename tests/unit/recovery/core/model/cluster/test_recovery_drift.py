@@ -1,7 +1,5 @@
 """Drift: what causes it, how it travels, and what follows from each cause."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

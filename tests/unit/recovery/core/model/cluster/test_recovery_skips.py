@@ -1,7 +1,5 @@
 """Which skip traces are drift, and what the first publication after a restore keeps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

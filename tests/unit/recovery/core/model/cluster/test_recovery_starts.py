@@ -1,7 +1,5 @@
 """The evidence that a MariaDB server will start read-only."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

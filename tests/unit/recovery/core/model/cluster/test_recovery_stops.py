@@ -1,7 +1,5 @@
 """Why the replication of a member has stopped, by its reading and by what the record had."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

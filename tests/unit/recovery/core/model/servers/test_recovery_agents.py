@@ -1,7 +1,5 @@
 """The rules about agents: what a failover asks of them, what it may claim afterwards, ports, and virtual IPs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

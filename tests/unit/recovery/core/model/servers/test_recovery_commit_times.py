@@ -1,7 +1,5 @@
 """The position of a replica without GTIDs in another server's binary log, and each reason to refuse one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from itertools import chain, count

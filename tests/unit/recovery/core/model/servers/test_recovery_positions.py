@@ -1,7 +1,5 @@
 """Whether a replica has received everything, which permits the end of a semi-sync wait."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.recovery.core.model.servers.positions import has_received_all

@@ -1,7 +1,5 @@
 """A server that binds its administrators is never made to bind them less."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.recovery.core.model.operations import dialect_of

@@ -28,7 +28,7 @@ def test_each_handler_is_a_coroutine_that_takes_the_command_of_its_class() -> No
     assert set(COMMANDS.values()) < set(_HANDLERS)
     for command, handler in _HANDLERS.items():
         assert inspect.iscoroutinefunction(handler)
-        assert handler.__annotations__["command"] in {base.__name__ for base in command.__mro__}
+        assert issubclass(command, handler.__annotations__["command"])
 
 
 def test_steps_without_an_executor_change_no_server_or_are_sent_by_others() -> None:

@@ -1,7 +1,5 @@
 """Who comes first of equals, what becomes of vetoes, and what is fetched from whom so that nothing is lost."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """What cancels a promotion, and what a policy may not say."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

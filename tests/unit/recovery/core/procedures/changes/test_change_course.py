@@ -1,7 +1,5 @@
 """A change is carried through lane by lane, undone where it fails, and goes on with the next leader at any boundary."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 import pytest

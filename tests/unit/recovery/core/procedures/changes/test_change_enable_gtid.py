@@ -1,7 +1,5 @@
 """The plan that switches a cluster to GTIDs: its order, how it continues, and its refusals."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Every other change: its statements, or why it is refused."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Which binary logs a purge deletes: on request, and by the policy."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

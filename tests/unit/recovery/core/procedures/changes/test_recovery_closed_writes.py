@@ -1,7 +1,5 @@
 """Which requests close or open the writes of a cluster, and that nothing else enables them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

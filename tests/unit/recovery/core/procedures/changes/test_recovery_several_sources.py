@@ -1,7 +1,5 @@
 """Replicas with several sources: what counts of what they have, and when they are promoted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """When a statement may be sent under the lease, and when not."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from datetime import timedelta
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The life of a recovery on values: its order, its failures, and that any leader can take it over at any point."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final

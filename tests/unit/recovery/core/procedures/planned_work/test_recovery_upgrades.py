@@ -1,7 +1,5 @@
 """When an authentication plugin that only the primary has stops planned work."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import cast

@@ -1,7 +1,5 @@
 """Where GTIDs do not show all that a promotion has lost, no comparison of GTIDs makes the loss known."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Durability on values: the desired settings, their order, the list of acknowledging replicas, and the loss proof."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

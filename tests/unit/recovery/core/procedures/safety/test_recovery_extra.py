@@ -1,7 +1,5 @@
 """What a former primary has alone, and whether a client may miss it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

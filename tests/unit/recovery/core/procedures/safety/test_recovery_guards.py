@@ -1,7 +1,5 @@
 """The two guards, clause by clause; `make mutants` checks that no clause can be broken without a failure here."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

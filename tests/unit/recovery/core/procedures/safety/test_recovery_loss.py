@@ -1,7 +1,5 @@
 """What a failover says about lost transactions: proven, bounded, or unknown, and never more than is known."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any

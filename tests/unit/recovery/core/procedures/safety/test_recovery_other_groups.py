@@ -1,7 +1,5 @@
 """Which of two groups acts on a cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.recovery.core.procedures.safety.other_groups import Claim, OtherGroup, find_other_group

@@ -1,7 +1,5 @@
 """The advice for the problems of analysis: no request comes first that would be refused."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

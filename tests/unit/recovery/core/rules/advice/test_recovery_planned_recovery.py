@@ -1,7 +1,5 @@
 """In the mode `advise`, a blocker states in plain words what primacy would do."""
 
-from __future__ import annotations
-
 import pytest
 
 from services.recovery.core.model.plan import Loss, LossState, Plan

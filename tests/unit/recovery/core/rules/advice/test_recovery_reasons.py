@@ -1,7 +1,5 @@
 """A reason states a fact. It may be shown anywhere and at any later time, where a command in it would be refused."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What came to nothing is kept, and lists of recoveries have what they were asked for."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final

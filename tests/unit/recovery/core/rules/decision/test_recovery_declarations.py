@@ -1,7 +1,5 @@
 """What operators may declare about a cluster, and when the block after a promotion ends early."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any

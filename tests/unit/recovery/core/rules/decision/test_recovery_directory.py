@@ -1,7 +1,5 @@
 """Which server a finding or a request may treat as the primary of its cluster."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

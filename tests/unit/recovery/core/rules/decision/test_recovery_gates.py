@@ -1,7 +1,5 @@
 """What stands between a finding and an automatic recovery, in which order, and what it says."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """What the record keeps of a procedure that has not reached its end."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Clusters without a primary in the directory are never silently so."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """When a verification begins or starts again, and what its result does to drift."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
