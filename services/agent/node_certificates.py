@@ -16,6 +16,9 @@ from services.agent.membership import CertificateCheck
 from services.agent.settings import AgentSettings
 from services.shared.runtime.security.identification import Identity
 
+# Lazy: only TLS needs `cryptography`, which takes 10 MB.
+lazy from services.shared.runtime.security.issuers import GroupIssuers, OwnCertificates
+
 _HANDSHAKE_S: Final = 3.0
 
 
@@ -49,8 +52,5 @@ async def _handshake(host: str, address: str, port: int, settings: AgentSettings
 
 def certificate_check(trust: TrustState, settings: AgentSettings) -> CertificateCheck:
     """Return the check that nodes with this trust apply to one another; raise `OSError` or `ValueError`."""
-    # Imported here because only TLS needs `cryptography`, which takes 10 MB.
-    from services.shared.runtime.security.issuers import GroupIssuers, OwnCertificates
-
     authority_file, _, certificate_file = settings.tls_files
     return GroupIssuers(trust, OwnCertificates.read(authority_file, certificate_file), follows_chains=True).refusal

@@ -33,6 +33,7 @@ from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.rpc.grpc_server import UnsafeListener
 from services.shared.runtime.service import Serve, ServiceFailed, run_alone
 from services.shared.topology.key import InstanceKey
+lazy from services.consensus.shared_backend.tables import BackendTables
 
 log = logging.getLogger("services.consensus")
 
@@ -62,8 +63,6 @@ def _created(settings: ConsensusSettings) -> Iterator[Serve]:
 @contextlib.contextmanager
 def _backend_prepared(settings: ConsensusSettings) -> Iterator[Serve]:
     """Check the shared backend against the seeds in the arguments, create its tables, and serve nothing."""
-    from services.consensus.shared_backend.tables import BackendTables
-
     try:
         with contextlib.closing(BackendTables(BackendUrl.parse(settings.shared_backend), _CHECK_S)) as tables:
             tables.prepare_new_group(map(InstanceKey.parse, sys.argv[2:]))

@@ -21,6 +21,9 @@ from services.shared.runtime.config.values import JOINED_FILE
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.rpc.trust_source import TrustSource
 
+# Lazy: only TLS needs `cryptography`, which takes 10 MB.
+lazy from services.shared.runtime.security.certificates import NodeKeys, signer_record
+
 _CURRENT_NS: Final = 10_000_000_000
 """How long the state counts as current without contact with a leader: longer than elections between regions take."""
 _PROGRESS_S: Final = 1.0
@@ -61,8 +64,6 @@ class MemberTrust:
         """Return the record of this node's signer, None = it has none; raise `OSError` or `ValueError`."""
         if self._settings.tls_cert_file is None:
             return None
-        # Imported here because only TLS needs `cryptography`, which takes 10 MB.
-        from services.shared.runtime.security.certificates import NodeKeys, signer_record
 
         keys = NodeKeys.of(self._settings.tls_cert_file)
         if keys is None:

@@ -5,7 +5,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from primacy.consensus.v1 import raft_pb2 as pb
 
@@ -34,10 +34,12 @@ from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.system import in_thread, random_bits
 
-if TYPE_CHECKING:
-    from services.consensus.metrics import MemberMetrics
-    from services.consensus.shared_backend.link import BackendLink
-    from services.shared.runtime.telemetry.tracing import Tracing
+# Lazy: a Raft member with a SQLite store needs no MySQL driver.
+# Lazy: the dependencies of metrics take 10 MB.
+lazy from services.consensus.metrics import MemberMetrics
+lazy from services.consensus.shared_backend.link import BackendLink
+lazy from services.shared.runtime.telemetry.providers import tracing_of
+lazy from services.shared.runtime.telemetry.tracing import Tracing
 
 log = logging.getLogger(__name__)
 
@@ -238,8 +240,6 @@ def _make_core(
     """Return the core that orders the log, and its link to a shared backend if the group has one."""
     if not settings.shared_backend:
         return RaftCore(settings.core(), boot, random_bits(63), boottime_ns()), None
-    # Imported here because a Raft member with a SQLite store needs no MySQL driver.
-    from services.consensus.shared_backend.link import BackendLink
 
     url = BackendUrl.parse(settings.shared_backend)
     core = BackendCore(settings.core(), boot, random_bits(63), boottime_ns(), name=str(url), group_id=group_id)
@@ -247,15 +247,11 @@ def _make_core(
 
 
 def _metrics(settings: ConsensusSettings) -> MemberMetrics:
-    # Imported here because the dependencies of metrics take 10 MB.
-    from services.consensus.metrics import MemberMetrics
 
     return MemberMetrics(settings, boottime_ns)
 
 
 def _tracing(settings: ConsensusSettings) -> Tracing | None:
-    from services.shared.runtime.telemetry.providers import tracing_of
-
     return tracing_of(settings, "consensus")
 
 

@@ -4,8 +4,15 @@ import gc
 import os
 import sys
 from collections.abc import Sequence
+lazy import signal
+lazy import traceback
 
 from services.shared.runtime.config.values import ALL_SERVICES, config_path
+
+# Lazy: each command only imports what it needs.
+lazy from services.ctl.app import app, overview
+lazy from services.ctl.failure import CtlError, Exit
+lazy from services.ctl.health_check import probe
 
 _SETTINGS = "PRIMACY_CTL_"
 _INTERRUPTED = 130
@@ -19,8 +26,6 @@ def main() -> None:
     except KeyboardInterrupt:  # Ctrl-C while the command was being imported.
         code = _INTERRUPTED
     if code == _INTERRUPTED:
-        import signal
-
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # A second Ctrl-C would only interrupt the cleanup.
     gc.freeze()  # The last collection would visit every module.
     sys.exit(code)
@@ -29,9 +34,6 @@ def main() -> None:
 def run(arguments: Sequence[str]) -> int:
     """Run a command and return its exit code."""
     if _is_plain_probe(arguments):
-        # Imported here and below, so that each command only imports what it needs.
-        from services.ctl.health_check import probe
-
         return probe(arguments[2])
     return _run_command(arguments)
 
@@ -47,8 +49,6 @@ def _is_plain_probe(arguments: Sequence[str]) -> bool:
 
 
 def _run_command(arguments: Sequence[str]) -> int:
-    from services.ctl.app import app, overview
-    from services.ctl.failure import CtlError, Exit
 
     if list(arguments[:1]) == ["help"]:
         arguments = [*arguments[1:], "--help"]
@@ -69,8 +69,6 @@ def _run_command(arguments: Sequence[str]) -> int:
         return Exit.OK
     except Exception as error:  # noqa: BLE001  the last line of defence
         if os.environ.get(f"{_SETTINGS}LOG_LEVEL", "").upper() == "DEBUG":
-            import traceback
-
             traceback.print_exc()
         return _print_error(
             f"internal error: {type(error).__name__}; PRIMACY_CTL_LOG_LEVEL=DEBUG shows where; please report it",

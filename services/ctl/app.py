@@ -16,6 +16,7 @@ from importlib import import_module
 from itertools import zip_longest
 from pathlib import Path
 from typing import Annotated, Any, Final
+lazy from importlib.metadata import version
 
 import typer
 from typer.core import TyperCommand, TyperGroup
@@ -291,8 +292,6 @@ app = typer.Typer(
 
 def _print_version(asked: bool) -> None:
     if asked:
-        from importlib.metadata import version
-
         typer.echo(f"primacy {version('primacy')}")
         raise typer.Exit
 

@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import ssl
 from typing import Final
+lazy import http.client  # Most callers need only gRPC.
 
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
@@ -47,8 +48,6 @@ async def grpc_health(channel: grpc.aio.Channel, timeout_s: float, name: str = "
 
 def http_health(endpoint: str, timeout_s: float, tls: ssl.SSLContext | None = None) -> str:
     """Return `SERVING`, `NOT_SERVING` or `UNREACHABLE` for a gateway; blocks."""
-    import http.client  # Most callers need only gRPC.
-
     try:
         connection = (
             http.client.HTTPConnection(endpoint, timeout=timeout_s)

@@ -28,6 +28,7 @@ from services.consensus.store.loading import (
 from services.consensus.store.statements import Statements, StorePosition
 from services.consensus.store_health import StoreStatistics
 from services.consensus.store_writes import StoreWrite
+lazy from services.consensus.store.backend_mysql import MySqlBackend
 
 FORGET_ROWS: Final = 1_000
 """Number of log rows that one transaction deletes in a compaction."""
@@ -89,8 +90,6 @@ def make_backend(url: str, member_id: int, options: StoreOptions) -> Backend:
     if parsed.get_backend_name() == "sqlite":
         return SqliteBackend(parsed, allow_volatile=options.allow_volatile, ballast=options.ballast, room=options.room)
     if parsed.get_backend_name() in ("mysql", "mariadb"):
-        from services.consensus.store.backend_mysql import MySqlBackend
-
         return MySqlBackend(parsed, member_id, options.timeout_s)
     raise StoreRefused(f"store_url: {parsed.get_backend_name()} is not supported, use sqlite or mysql")
 

@@ -29,6 +29,7 @@ from services.ctl.session import CommandSession
 from services.ctl.text import good, line, strong
 from services.shared.runtime.config.values import ALL_SERVICES
 from services.shared.runtime.security.roles import Grant, Role
+lazy from services.ctl.node_files import NodeFiles  # It imports the settings of all services.
 lazy from services.ctl.views.access import SHOWN_DIGITS, certificate_lines
 lazy from services.shared.runtime.security.certificates import AGENT, key_id, names_in
 
@@ -178,7 +179,6 @@ def restore_keys(
     """Give this node its secrets again, after unpacking a backup and before `primacy node force-new-group`."""
     if (passphrase_file is not None) == new_authority:
         raise CtlError("give the --passphrase-file of the backup, or else --new-authority", Exit.USAGE)
-    from services.ctl.node_files import NodeFiles  # It imports the settings of all services.
 
     with file_errors():
         files = NodeFiles.of(None)

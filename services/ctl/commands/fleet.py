@@ -24,6 +24,7 @@ from services.shared.runtime.errors import InvalidField
 lazy from services.ctl.commands.registry.durability import await_release
 lazy from services.ctl.fleet_check import check_fleet_file
 lazy from services.ctl.views.impact import consequence_lines
+lazy from services.shared.registry.fleet_file import FleetFile
 
 
 @command(timeout="30s")
@@ -36,8 +37,6 @@ async def export(
     It has no secret, and nothing temporary.
     """
     if schema:
-        from services.shared.registry.fleet_file import FleetFile
-
         print(json.dumps(FleetFile.model_json_schema(), indent=2))
         return
     response = await session.suite.leader(FLEET.call(lambda stub: stub.ExportFleet, pb.ExportFleetRequest()))

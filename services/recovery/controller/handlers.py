@@ -8,7 +8,7 @@ import uuid
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from services.recovery.controller.agent_copy import AgentCopy
 from services.recovery.controller.backlog import measure_backlog
@@ -38,9 +38,7 @@ from services.recovery.core.rules.decision.notes import build_publication_notes
 from services.recovery.ports import CallHook
 from services.shared.registry.items import author
 from services.shared.topology.key import InstanceKey
-
-if TYPE_CHECKING:
-    from services.recovery.controller.runner import RecoveryRunner
+lazy from services.recovery.controller.runner import RecoveryRunner
 
 _REPOINT_WAIT_S: Final = 3.0
 """A replica's IO thread may need 2 s to stop. A re-point that takes longer waits for a backlog, or will fail."""

@@ -7,7 +7,6 @@ log (rewind). It also keeps the option file of a MariaDB server.
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from services.recovery.controller.node import await_agent
 from services.recovery.core.model.operations import WriteOptionFile
@@ -29,9 +28,7 @@ from services.recovery.ports import Agents
 from services.shared.mysql.extra_transactions import Same
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.gtid import GtidFormatError
-
-if TYPE_CHECKING:
-    from services.recovery.controller.runner import RecoveryRunner
+lazy from services.recovery.controller.runner import RecoveryRunner
 
 
 async def prepare_fence(command: FenceCommand, guard: LeaseGuard, agents: Agents) -> None:

@@ -17,16 +17,14 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from services.recovery.core.model.operations import InterruptWait, Operation, RefuseAllWrites, SetReadLock
 from services.recovery.execute.session import LOCK_WAIT_TIMEOUT
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import MysqlError, StatementFailed
 from services.shared.topology.channel import TOO_MANY_CONNECTIONS
-
-if TYPE_CHECKING:
-    from services.recovery.execute.work import AnyWork
+lazy from services.recovery.execute.work import AnyWork
 
 MAX_PENDING: Final = timedelta(seconds=2.5)
 """How long `read_only` may wait for the statements of killed sessions; a fence has 5 s in all."""

@@ -20,6 +20,7 @@ from services.shared.runtime.clock import wall_now
 from services.shared.runtime.private_files import complete_directory, create_private
 from services.shared.topology.gtid import MysqlGtidSet
 from services.shared.topology.key import InstanceKey
+lazy from services.recovery.export import writer  # Most processes never need the decoder.
 
 _RESERVE: Final = 256 << 20
 """Bytes that an export leaves free: the store of consensus is usually on the same file system."""
@@ -87,7 +88,6 @@ def export_to_directory(
             errant = errant.with_gtids(reused)
         if errant is not None and not errant.required():
             return Export(server, primary)
-        from services.recovery.export import writer  # Most processes never need the decoder.
 
         path = directory.absolute() / f"{_prefix(server)}{wall_now():%Y%m%dT%H%M%S.%fZ}"
         with complete_directory(path) as partial:

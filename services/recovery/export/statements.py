@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from pymysql.protocol import MysqlPacket
+lazy from pymysqlreplication.util.bytes import decode_decimal
 
 from services.recovery.export.events import Event
 from services.shared.mysql.binlog import Kind
@@ -122,8 +123,6 @@ class Query:
 
 def variable_sql(event: Event) -> str:
     """Return the SQL for an event that sets an insert ID, a random seed or a user variable for the next statement."""
-    from pymysqlreplication.util.bytes import decode_decimal
-
     reader = event.reader()
     if event.kind == Kind.INTVAR:
         return f"SET {'last_insert_id' if reader.read_uint8() == 1 else 'insert_id'} = {reader.read_uint64()};\n"

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable
 from datetime import datetime
 from functools import wraps
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from opentelemetry.metrics import Histogram, Meter, Observation
 
@@ -26,9 +26,7 @@ from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.telemetry.providers import add_gauge, conventional
 from services.shared.runtime.telemetry.spans import PastSpan
 from services.shared.topology.instance import Instance
-
-if TYPE_CHECKING:
-    from services.shared.runtime.telemetry.tracing import Tracing
+lazy from services.shared.runtime.telemetry.tracing import Tracing
 
 log = logging.getLogger(__name__)
 

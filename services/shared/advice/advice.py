@@ -5,13 +5,11 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from services.shared.topology.key import InstanceKey
 from services.shared.wording import quoted
-
-if TYPE_CHECKING:
-    from services.shared.topology.instance import Instance
+lazy from services.shared.topology.instance import Instance
 
 
 class Cost(enum.IntEnum):

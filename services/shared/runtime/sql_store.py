@@ -15,6 +15,8 @@ import sqlalchemy as sa
 from google.protobuf.message import DecodeError
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.pool import StaticPool
+lazy from alembic import command  # Takes 10 MB of memory: imported only when there is something to migrate.
+lazy from alembic.config import Config
 
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.settings import ServiceSettings
@@ -152,8 +154,6 @@ def _migrate(connection: sa.Connection, tables: sa.MetaData, migrations: Path, v
         create_schema(connection, tables, version_table, newest)
     if revision in (None, newest):
         return
-    from alembic import command  # Takes 10 MB of memory: imported only when there is something to migrate.
-    from alembic.config import Config
 
     config = Config()
     config.set_main_option("script_location", str(migrations))

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
+lazy from requests.utils import get_environ_proxies
+
 from services.shared.runtime.config.values import is_loopback
 
 _PORTS: Final = {"http": 80, "https": 443}
@@ -20,8 +22,7 @@ class WebRoute:
     @classmethod
     def to(cls, url: str) -> WebRoute:
         """Return the route by `http_proxy`, `https_proxy` and `no_proxy`; raise `ValueError` for an unusable proxy."""
-        # Apprise sends messages with requests, so both read `no_proxy` alike. Most nodes never need this import.
-        from requests.utils import get_environ_proxies
+        # Apprise sends messages with requests, so both read `no_proxy` alike.
 
         parts = urlsplit(url)
         if not (name := get_environ_proxies(url).get(parts.scheme)):

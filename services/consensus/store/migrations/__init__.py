@@ -6,6 +6,11 @@ from typing import Final
 
 import sqlalchemy as sa
 
+# Lazy: without Alembic, startup is 200 ms faster and needs some MB less.
+lazy from alembic import command
+lazy from alembic.config import Config
+lazy from alembic.util import CommandError
+
 from services.consensus.ports import StoreRefused
 from services.consensus.store.tables import metadata
 from services.shared.runtime.sql_store import create_schema
@@ -22,10 +27,6 @@ def upgrade(connection: sa.Connection) -> None:
     if revision in (None, NEWEST):
         return
     logging.getLogger("alembic").setLevel(logging.WARNING)
-    # Imported only when needed: without Alembic, startup is 200 ms faster and needs some MB less.
-    from alembic import command
-    from alembic.config import Config
-    from alembic.util import CommandError
 
     config = Config()
     config.set_main_option("script_location", str(Path(__file__).parent))

@@ -31,6 +31,7 @@ from services.shared.runtime.exclusive_resource import Lock
 from services.shared.runtime.logs import TaskThreads
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+lazy from services.recovery.export.rolled_back import first_committed  # Most processes never need the decoder.
 
 _LOOKUP_S: Final = 1.0
 _SLOW_LOOKUP_S: Final = 6.0
@@ -201,8 +202,6 @@ class MysqlAdapter:
         )
 
     def first_committed(self, key: InstanceKey, tail: bytes) -> str:
-        from services.recovery.export.rolled_back import first_committed  # Most processes never need the decoder.
-
         return first_committed(key, tail, self._export_connection)
 
 

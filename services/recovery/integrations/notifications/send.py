@@ -11,6 +11,10 @@ import re
 import sys
 from typing import Any, Final
 
+lazy import apprise
+lazy import requests
+lazy from apprise.plugins.opsgenie import OPSGENIE_API_LOOKUP
+
 VARIABLE: Final = "PRIMACY_NOTIFICATION"
 _SHORTEST_TITLE: Final = 130
 """Opsgenie cuts a title here, although Apprise states a higher limit for it."""
@@ -35,9 +39,6 @@ def arrange_body(title: str, body: str, max_title: int, max_body: int) -> str:
 
 def _close_in_opsgenie(target: Any, note: str) -> int:
     """Close an alert by its alias. Apprise can only close those that the same process has opened."""
-    import requests
-    from apprise.plugins.opsgenie import OPSGENIE_API_LOOKUP
-
     url = f"{OPSGENIE_API_LOOKUP[target.region_name]}/{target.alias}/close"
     if target._fetch(requests.post, url, {"note": note}, {"identifierType": "alias"})[0]:
         return 0
@@ -46,8 +47,6 @@ def _close_in_opsgenie(target: Any, note: str) -> int:
 
 
 def main() -> int:
-    import apprise
-
     message = json.loads(os.environ.pop(VARIABLE))
     sender = apprise.Apprise()
     if not sender.add(message["url"]):

@@ -58,6 +58,8 @@ from services.shared.runtime.rpc.grpc_client import (
 )
 from services.shared.runtime.security.system_authorities import read_system_authorities
 from services.shared.topology.key import InstanceKey
+lazy from services.recovery.integrations.publish.consul import ConsulAgent, ConsulStore
+lazy from services.recovery.integrations.publish.zookeeper import ZookeeperStore
 
 log = logging.getLogger(__name__)
 
@@ -328,14 +330,10 @@ def open_store(address: StoreAddress, access: StoreAccess) -> KeyValueStore:
 
 
 def _zookeeper(address: StoreAddress, access: StoreAccess) -> KeyValueStore:
-    from services.recovery.integrations.publish.zookeeper import ZookeeperStore
-
     return ZookeeperStore(str(address), ",".join(address.hosts), access.timeout, access.zookeeper_account)
 
 
 def _consul(address: StoreAddress, access: StoreAccess) -> KeyValueStore:
-    from services.recovery.integrations.publish.consul import ConsulAgent, ConsulStore
-
     host, _, port = address.hosts[0].rpartition(":")
     agent = ConsulAgent(
         host, int(port), address.tls, str(access.ca_file or ""), access.client_files, access.consul_token

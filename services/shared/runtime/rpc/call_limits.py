@@ -12,7 +12,7 @@ import logging
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import grpc
 from google.protobuf.message import DecodeError
@@ -27,9 +27,7 @@ from services.shared.runtime.rpc.trust_source import TrustSource
 from services.shared.runtime.security.callers import Caller, CallerCredentials, bearer_token_of, current_caller
 from services.shared.runtime.security.identification import Identification, address_of, set_identity
 from services.shared.runtime.security.roles import REQUIRED, Role
-
-if TYPE_CHECKING:
-    from services.shared.runtime.rpc.tls_front import TlsFront
+lazy from services.shared.runtime.rpc.tls_front import TlsFront
 
 log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import grpc
 from grpc_health.v1 import health_pb2_grpc
@@ -49,8 +49,8 @@ from services.shared.runtime.security.roles import (
 from services.shared.runtime.security.trust import CertificateRefused, CredentialMissing, TokenRefused, TrustOutdated
 from services.shared.runtime.service import ServiceFailed
 
-if TYPE_CHECKING:
-    from services.shared.runtime.rpc.tls_front import TlsFront
+# Lazy: only TLS needs `cryptography`, which takes 10 MB.
+lazy from services.shared.runtime.rpc.tls_front import TlsFront
 
 log = logging.getLogger(__name__)
 
@@ -295,8 +295,6 @@ class GrpcServer:
         return port
 
     def _listen_behind_front(self, host_port: str) -> int:
-        # Imported here because only TLS needs `cryptography`, which takes 10 MB.
-        from services.shared.runtime.rpc.tls_front import TlsFront
 
         self._arrivals.front = front = TlsFront(host_port, self._settings.tls_files)
         self.grpc.add_insecure_port(front.inner_address)

@@ -3,7 +3,7 @@
 import logging
 from collections.abc import AsyncGenerator, Callable
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from primacy.consensus.v1 import state_pb2, state_pb2_grpc
 
@@ -14,8 +14,8 @@ from services.shared.runtime.rpc.grpc_client import follow, open_channel, resubs
 from services.shared.runtime.security.expiry import ExpiringCredentials
 from services.shared.runtime.security.trust import Trust
 
-if TYPE_CHECKING:
-    from services.shared.runtime.security.issuers import OwnCertificates
+# Lazy: only TLS needs `cryptography`, which takes 10 MB.
+lazy from services.shared.runtime.security.issuers import GroupIssuers, OwnCertificates
 
 log = logging.getLogger(__name__)
 
@@ -64,8 +64,6 @@ class TrustSource:
         """Apply another state; None = it is not known."""
         self._state, issuers = state, None
         if self._own is not None:
-            from services.shared.runtime.security.issuers import GroupIssuers
-
             issuers = GroupIssuers(state or state_pb2.TrustState(), self._own, follows_chains=self._follows_chains)
         self._trust = Trust(state, issuers, self._node_names)
 
@@ -83,8 +81,6 @@ class TrustSource:
 
 
 def _own_certificates(settings: ServiceSettings) -> Reloading[OwnCertificates]:
-    # Imported here because only TLS needs `cryptography`, which takes 10 MB.
-    from services.shared.runtime.security.issuers import OwnCertificates
 
     authority_file, _, certificate_file = settings.tls_files
     return Reloading(lambda: OwnCertificates.read(authority_file, certificate_file), authority_file, certificate_file)

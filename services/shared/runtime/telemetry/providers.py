@@ -4,7 +4,7 @@ Instruments need only the API of OpenTelemetry. Its SDK takes 5 MB, and is impor
 """
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final, TypedDict
+from typing import Final, TypedDict
 
 import grpc
 from opentelemetry.metrics import Meter, NoOpMeter, Observation
@@ -13,10 +13,8 @@ from services.shared.runtime.config.common import EXPORTERS
 from services.shared.runtime.config.settings import ServiceSettings, load_exporter
 from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.service import ServiceFailed
-
-if TYPE_CHECKING:
-    from services.shared.runtime.telemetry.metrics import Metrics
-    from services.shared.runtime.telemetry.tracing import Tracing
+lazy from services.shared.runtime.telemetry.metrics import Metrics
+lazy from services.shared.runtime.telemetry.tracing import Tracing
 
 SECONDS: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Buckets for durations in seconds: from an fsync to a stalled disk."""
@@ -47,7 +45,6 @@ def tracing_of(settings: ServiceSettings, service: str) -> Tracing | None:
     """Return the tracer that the settings of a service name; None = they name none."""
     if not settings.spans_exporter:
         return None
-    from services.shared.runtime.telemetry.tracing import Tracing
 
     return Tracing(load_exporter(EXPORTERS, settings.spans_exporter), service, settings.node, settings.spans_of_reads)
 
@@ -55,7 +52,6 @@ def tracing_of(settings: ServiceSettings, service: str) -> Tracing | None:
 def _metrics_of(settings: ServiceSettings, service: str) -> Metrics | None:
     if not settings.has_metrics:
         return None
-    from services.shared.runtime.telemetry.metrics import Metrics
 
     return Metrics.of(settings, service)
 

@@ -25,6 +25,9 @@ from opentelemetry.sdk.trace.sampling import (
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import SpanContext, Status, StatusCode, Tracer
 
+# Lazy: it takes half a second, and most processes send no spans.
+lazy from opentelemetry.instrumentation.grpc import aio_server_interceptor
+
 from services.shared.runtime.clock import to_wall
 from services.shared.runtime.logs import log_with
 from services.shared.runtime.security.roles import REQUIRED, Role
@@ -123,8 +126,6 @@ class TraceInterceptor(grpc.aio.ServerInterceptor):
     """OpenTelemetry's interceptor, for unary calls only: a stream can last as long as the process."""
 
     def __init__(self, provider: TracerProvider) -> None:
-        # Imported here because it takes half a second, and most processes send no spans.
-        from opentelemetry.instrumentation.grpc import aio_server_interceptor
 
         self._inner: Any = aio_server_interceptor(provider)  # type: ignore[no-untyped-call]
 
