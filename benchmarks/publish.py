@@ -28,7 +28,7 @@ from docs.reference.benchmarks import (
     with_current_figures,
 )
 
-_Benchmark = tuple[str, str, dict[str, str]]
+type _Benchmark = tuple[str, str, dict[str, str]]
 """The section of the page, the module of the benchmark, and its variables."""
 
 _FLEET: Final = {"MODE": "early,cost,kill", "REST": "60", "SECONDS": "20"}

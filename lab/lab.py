@@ -22,7 +22,7 @@ from lab.template import Template, find_template
 from lab.topology import InstanceSpec, parse_topology
 from services.shared.topology.server import Flavor
 
-_Software = tuple[Distribution, Template]
+type _Software = tuple[Distribution, Template]
 
 _START_ATTEMPTS: Final = 3
 _QUERY_THREADS: Final = 32

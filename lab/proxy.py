@@ -15,7 +15,7 @@ _HOST: Final = "127.0.0.1"
 _CHUNK: Final = 65_536
 _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER on with 0 s: close() sends RST instead of FIN.
 
-Spared = Callable[[int], bool]
+type Spared = Callable[[int], bool]
 """Tells from the port a client connects from whether faults pass it by; asked when a fault begins, and of newcomers."""
 
 

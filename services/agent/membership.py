@@ -15,7 +15,7 @@ from typing import Final
 
 from services.shared.runtime.security.identification import Identity
 
-CertificateCheck = Callable[[Identity], str]
+type CertificateCheck = Callable[[Identity], str]
 """Returns why a group refuses a certificate, such as `was revoked`; empty if it accepts it."""
 
 _DISPUTED: Final = "another node reports that it is not a member of the group"

@@ -34,7 +34,7 @@ LIMIT_S: Final = 4.5
 """From the start of the process. The drop-in kills it after 5 s, in case it is stuck in a system call."""
 _AGAIN_S: Final = 0.2
 
-OpenChannel = Callable[[str], AbstractAsyncContextManager[grpc.aio.Channel]]
+type OpenChannel = Callable[[str], AbstractAsyncContextManager[grpc.aio.Channel]]
 
 
 class Log(Protocol):

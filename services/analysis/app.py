@@ -41,7 +41,7 @@ from services.shared.topology.key import InstanceKey
 log = logging.getLogger(__name__)
 
 
-ChangePage = tuple[Sequence[FindingChange], str]
+type ChangePage = tuple[Sequence[FindingChange], str]
 
 PROGRESS_PERIOD_S: Final = 1.0
 KEEP_PERIOD_S: Final = 1.0

@@ -10,7 +10,7 @@ from services.shared.runtime.telemetry.providers import add_gauge
 
 PREFIX: Final = "primacy_analysis_"
 
-Values = Iterable[Observation]
+type Values = Iterable[Observation]
 
 
 def make_gauges(meter: Meter, app: AnalysisApp) -> None:

@@ -206,7 +206,7 @@ _LATE: Final = tuple(ms / 1e3 for ms in _LATE_MS)
 _ROLES: Final = {RaftRole.FOLLOWER: 0, RaftRole.PRE_CANDIDATE: 1, RaftRole.CANDIDATE: 2, RaftRole.LEADER: 3}
 _HEALTHS: Final = {health: number for number, health in enumerate(StoreHealth)}
 
-Values = Iterable[Observation]
+type Values = Iterable[Observation]
 
 
 class MemberGauges:

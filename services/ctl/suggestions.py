@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from difflib import SequenceMatcher, get_close_matches
 from typing import Final
 
-Words = tuple[str, ...]
+type Words = tuple[str, ...]
 
 _MAX_SUGGESTIONS: Final = 3
 _CLOSE: Final = 0.8

@@ -38,9 +38,9 @@ HEALTH_PERIOD_S: Final = 1.0
 DIRECTORY_WAIT_S: Final = 2.0
 """How long the start waits for the pins, and for the directory of primaries, with the ids of clusters."""
 
-OnSignal = Callable[[InstanceKey, SuspicionCause], None]
+type OnSignal = Callable[[InstanceKey, SuspicionCause], None]
 """Takes a server when its idle connection closes or receives data; called in the event loop."""
-LastReading = Callable[[InstanceKey], Instance | None]
+type LastReading = Callable[[InstanceKey], Instance | None]
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from services.shared.topology.instance import Instance
 
 PREFIX: Final = "primacy_discovery_"
 
-Values = Iterable[Observation]
+type Values = Iterable[Observation]
 
 
 def make_gauges(meter: Meter, app: DiscoveryApp, server_limit: int) -> None:

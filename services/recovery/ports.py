@@ -187,13 +187,13 @@ class FleetStore(Protocol):
         """Write `DISCOVERING_POOL`; None deletes it."""
 
 
-FindCluster = Callable[[InstanceKey], Awaitable[str]]
+type FindCluster = Callable[[InstanceKey], Awaitable[str]]
 """Discovers a server, and returns the ID of its cluster; or raises `DeclarationRefused`."""
 CheckSeed = Callable[[InstanceKey], Awaitable[str | None]]
 """Returns why a server cannot be discovered, or "" if it can. None: the caller may not have it contacted."""
 Refresh = Callable[[InstanceKey], Awaitable[Instance | None]]
 """Lets discovery on this node read a server in full, and returns the reading; None: there is none in time."""
-Unpin = Callable[[InstanceKey], Awaitable[None]]
+type Unpin = Callable[[InstanceKey], Awaitable[None]]
 """Deletes the pinned keys of a server, so that the next login pins its current ones."""
 
 
@@ -215,19 +215,19 @@ class AdminLogin:
     password: str = field(repr=False)
 
 
-CheckVersion = Callable[[str], Coroutine[Any, Any, None]]
+type CheckVersion = Callable[[str], Coroutine[Any, Any, None]]
 """Raises `WorkRefused` if a blank server of a version could not be added. It is called before any change."""
-Provision = Callable[
+type Provision = Callable[
     [InstanceKey, AdminLogin, Instance, Sequence[Instance], Mapping[str, str], LeaseGuard, CheckVersion],
     Coroutine[Any, Any, Sequence[str]],
 ]
 """Prepares a blank server for a cluster, given its primary, its members, and the options to advise if it needs a
 restart. Returns what was done, one sentence each, or raises `WorkRefused` or `DependencyUnavailable`."""
 
-SideEffectHandler = Callable[[Command, LeaseGuard], Coroutine[Any, Any, StepResult]]
+type SideEffectHandler = Callable[[Command, LeaseGuard], Coroutine[Any, Any, StepResult]]
 """Runs a command that does not concern a server; ends within its hold. `LeaseLost`: nothing was done."""
 
-CallHook = Callable[[HookCall], Coroutine[Any, Any, HookOutcome]]
+type CallHook = Callable[[HookCall], Coroutine[Any, Any, HookOutcome]]
 
 
 class Admission(Protocol):
@@ -289,7 +289,7 @@ class SideEffectHandlers:
     spread_export: Callable[[InstanceKey, str], Awaitable[Mapping[str, str]]]
 
 
-LockOut = Callable[[], tuple[Step, LeaseGuard] | None]
+type LockOut = Callable[[], tuple[Step, LeaseGuard] | None]
 """Returns the step that makes a returned server read-only, with the lease for it; None = it must not be sent.
 A step of the kind KILL is not sent while commits wait for replicas there: the fence leaves these to a rewind.
 Called in any thread.

@@ -52,7 +52,7 @@ from services.shared.topology.reading import STALE_AFTER
 from services.shared.topology.reading_update import renewed
 from services.shared.topology.snapshot import Cluster, TopologySnapshot, clusters_named
 
-TopologyEvent = TopologySnapshot | TopologyDelta | TopologyProgress
+type TopologyEvent = TopologySnapshot | TopologyDelta | TopologyProgress
 
 # For these findings the binary log position is kept, so that a lock stays proven while the position does not move.
 

@@ -81,7 +81,7 @@ class Progress:
         return links, self.covered.in_time, self.extra
 
 
-Lookup = Callable[[InstanceKey], Instance | None]
+type Lookup = Callable[[InstanceKey], Instance | None]
 
 
 def advance(
@@ -120,7 +120,7 @@ def follows_group(member: Instance, primary: Instance | None) -> bool:
     return primary is not None and primary.group is not None and primary.key != member.key
 
 
-_Feeds = Sequence[tuple[ReplicationChannel, Instance]]
+type _Feeds = Sequence[tuple[ReplicationChannel, Instance]]
 
 
 def _feeds(replica: Instance, primary: Instance | None, at: Lookup) -> _Feeds:

@@ -46,7 +46,7 @@ class _Probe:
     """Requests a probe write."""
 
 
-_Item = StoreWrite | _Probe | _Stop
+type _Item = StoreWrite | _Probe | _Stop
 
 
 class StoreWriter:

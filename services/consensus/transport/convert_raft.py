@@ -23,7 +23,7 @@ from services.consensus.core.raft.messages import (
 from services.consensus.core.raft.model import Entry, EntryKind
 from services.shared.mapping import enum_mapping, mapping
 
-StreamMessage = Heartbeat | HeartbeatAck | AppendRequest | AppendAck | AppendReject | Removed
+type StreamMessage = Heartbeat | HeartbeatAck | AppendRequest | AppendAck | AppendReject | Removed
 """Messages that are sent on a stream; votes and `TimeoutNow` are unary calls."""
 
 _kind_to_proto, _kind_from_proto = enum_mapping(EntryKind, pb.LogEntry.Kind.DESCRIPTOR)

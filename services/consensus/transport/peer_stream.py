@@ -24,7 +24,7 @@ BACKOFF_MIN_S: Final = 0.05
 BACKOFF_MAX_S: Final = 1.0
 _REPLACEABLE: Final = (Heartbeat, HeartbeatAck, AppendAck)
 
-OpenChannel = Callable[[], grpc.aio.Channel]
+type OpenChannel = Callable[[], grpc.aio.Channel]
 """Opens a channel to the member with its own connection; the name is resolved again each time (M9)."""
 
 

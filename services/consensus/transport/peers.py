@@ -58,7 +58,7 @@ class PeerAddress:
     name: str = ""
 
 
-OpenPeerChannel = Callable[[PeerAddress], grpc.aio.Channel]
+type OpenPeerChannel = Callable[[PeerAddress], grpc.aio.Channel]
 """Opens a channel with its own connection; names are resolved at each connection attempt (M9)."""
 
 

@@ -281,7 +281,7 @@ def change_line(change: analysis_pb2.FindingChange) -> Line:
     )
 
 
-Blocked = Sequence[recovery_pb2.BlockedFinding]
+type Blocked = Sequence[recovery_pb2.BlockedFinding]
 
 _NOT_ASKED: Final = "rules: not evaluated, because the instance has no known replicas"
 

@@ -18,7 +18,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED
 from services.shared.topology.server import GroupMemberState
 
-Values = dict[str, Any]
+type Values = dict[str, Any]
 
 NO_PROBLEM: Final = "NoProblem"
 _NO_TIME: Final = "0000-00-00 00:00:00"

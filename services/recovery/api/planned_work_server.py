@@ -29,7 +29,7 @@ _YEAR: Final = timedelta(days=366)
 _MAX_NAME: Final = 255
 _MAX_PATTERNS: Final = 50
 
-ReadSchemas = Callable[[str], Awaitable[Sequence[SchemaComparison]]]
+type ReadSchemas = Callable[[str], Awaitable[Sequence[SchemaComparison]]]
 """Compares the schemas of the cluster with this id now; returns none if that fails or takes too long."""
 
 

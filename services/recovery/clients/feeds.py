@@ -55,7 +55,7 @@ _DEFER_EVERY_S: Final = 5.0
 """A follower does not fall behind for longer if many primaries fail in turn."""
 _LONG: Final = 100_000
 """Length from which a GTID set is parsed in advance."""
-_Follow = Callable[[Take[Any], Lose], Awaitable[None]]
+type _Follow = Callable[[Take[Any], Lose], Awaitable[None]]
 
 
 class Feeds:

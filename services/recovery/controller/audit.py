@@ -19,7 +19,7 @@ from services.shared.runtime.errors import DomainError
 log = logging.getLogger(__name__)
 
 
-Audit = Callable[[InterruptedStep], None]
+type Audit = Callable[[InterruptedStep], None]
 """A callback that writes an interrupted recovery step to the audit log; it never raises."""
 
 

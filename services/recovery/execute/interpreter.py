@@ -75,7 +75,7 @@ _MAX_SLOW_LOGIN: Final = timedelta(seconds=35)
 _POSITION_REFUSED: Final = (1236, 13114)
 """The source has accepted the login, but cannot send from the requested position."""
 
-Starter = Callable[[AnyWork, Operations], object]
+type Starter = Callable[[AnyWork, Operations], object]
 """Sends the start of a channel. A former primary needs more than the statement: see `release_as_replica`."""
 
 _WATCH_S: Final = 0.5

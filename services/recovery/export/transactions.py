@@ -111,7 +111,7 @@ class MariadbErrant:
         return MariadbErrant(ranges)
 
 
-Errant = MysqlErrant | MariadbErrant
+type Errant = MysqlErrant | MariadbErrant
 
 
 def only_on(server: MysqlConnection, other: MysqlConnection) -> Errant:

@@ -18,7 +18,7 @@ from services.shared.registry.policy import Policy
 from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
 
-Reports = Mapping[InstanceKey, AgentReport]
+type Reports = Mapping[InstanceKey, AgentReport]
 
 
 def find_agent_problems(reports: Reports, primary: InstanceKey, candidate: InstanceKey | None) -> Iterator[Condition]:

@@ -38,7 +38,7 @@ class Span(NamedTuple):
         return self.end_ms - self.begin_ms
 
 
-_Changes = tuple[tuple[int, int], ...]
+type _Changes = tuple[tuple[int, int], ...]
 _ALWAYS: Final = ((0, State.WRITABLE),)
 
 

@@ -81,7 +81,7 @@ _WAIT_FOR_WRITES: Final = timedelta(minutes=5)
 _SWITCHOVERS_AT_ONCE: Final = 4
 """Limit on concurrent switchovers: a site may have hundreds of primaries, and switchovers slow each other."""
 
-NextMove = Callable[[JobContext], Move | None]
+type NextMove = Callable[[JobContext], Move | None]
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,7 +42,7 @@ _MAX_TIMEOUT: Final = timedelta(seconds=60)
 _MAX_CHANNEL: Final = 64
 
 
-Timed = pb.StartRecoveryRequest | pb.StartFailoverRequest | pb.StartSwitchoverRequest
+type Timed = pb.StartRecoveryRequest | pb.StartFailoverRequest | pb.StartSwitchoverRequest
 
 _MAX_FINDINGS: Final = 100
 

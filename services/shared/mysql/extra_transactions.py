@@ -8,7 +8,7 @@ from services.shared.topology.gtid import GtidSet, MariadbGtidSet, abbreviated, 
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
 
-_Origin = tuple[int, int]
+type _Origin = tuple[int, int]
 """The domain and the server ID of a MariaDB GTID."""
 
 

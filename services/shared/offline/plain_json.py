@@ -18,7 +18,7 @@ from google.protobuf.message import Message
 from services.shared.mapping import time_to_proto
 
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT([01]\d|2[0-3]):\d\d:\d\d(\.\d{1,6})?Z")
-_Converter = tuple[type, Callable[[Any], Any] | None]
+type _Converter = tuple[type, Callable[[Any], Any] | None]
 """The type of a value in JSON, and the function that converts it for a constructor; None = it needs no conversion."""
 
 

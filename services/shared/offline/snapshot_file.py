@@ -71,7 +71,7 @@ def read_message[MessageT: Message](text: str, kind: type[MessageT]) -> MessageT
     return _message(_parse(text), kind, ())
 
 
-Spellings = Mapping[str, tuple[str, Callable[[Any], Any]] | None]
+type Spellings = Mapping[str, tuple[str, Callable[[Any], Any]] | None]
 """Alternative names of fields: each maps to the name in the proto and a function that converts the value; None: the
 field is accepted but ignored."""
 

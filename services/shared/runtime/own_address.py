@@ -14,7 +14,7 @@ from typing import Any, Final
 _BEYOND_DEFAULT_ROUTES: Final = ("198.51.100.1", "2001:db8::1")
 """Reserved for documentation, so only a default route leads there."""
 
-AddressInfo = tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]
+type AddressInfo = tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]
 
 
 class Resolver:

@@ -94,7 +94,7 @@ def _last_numbers_of(gtids: str) -> dict[str, int]:
     return last
 
 
-Readings = Mapping[str, Reading | None]
+type Readings = Mapping[str, Reading | None]
 """By endpoint, beginning with the last primary. None = the server does not respond."""
 
 

@@ -25,7 +25,7 @@ _HEARTBEAT_S: Final = 1
 _RETRY_S: Final = 1
 _ATTEMPTS: Final = 86_400
 
-InWords = Callable[[ReplicationChannel], str]
+type InWords = Callable[[ReplicationChannel], str]
 
 
 def _each_channel(in_words: InWords, unread: InWords) -> Callable[[Subject], Verdict]:

@@ -70,7 +70,7 @@ def change(dialect: Dialect, channel: ReplicationChannel, options: Sequence[str]
     return (str(stop), change_channel(dialect, channel.name, *options), str(start))
 
 
-Where = Callable[[Subject], bool]
+type Where = Callable[[Subject], bool]
 """Returns whether a rule applies to a server."""
 
 

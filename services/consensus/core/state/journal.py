@@ -68,7 +68,7 @@ _INTENT: Final = Phase.INTENT.value
 
 Written = tuple[tuple[Change, ...], RecoveryRecord | DomainError]
 Acknowledged = tuple[tuple[Change, ...], int | DomainError]
-StepsWritten = tuple[tuple[Change, ...], int | DomainError]
+type StepsWritten = tuple[tuple[Change, ...], int | DomainError]
 
 
 class Journal:

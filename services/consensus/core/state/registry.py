@@ -246,7 +246,7 @@ POLICY: Final = "policy"
 TRUST_KINDS: Final = frozenset({"role_binding", "bearer_token", "join_token", "certificate", "signer", "revocation"})
 """Kinds that decide which callers are accepted; see `trust`."""
 
-ItemKey = tuple[str, str]
+type ItemKey = tuple[str, str]
 """Kind and key of an item."""
 Outcome = tuple[tuple[Change, ...], Item | DomainError]
 """Changes of a command, and the item that it wrote or deleted, or why it was refused."""

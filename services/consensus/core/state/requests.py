@@ -20,7 +20,7 @@ from services.consensus.core.state.registry import Item
 from services.consensus.core.state.rows import REQUESTS, Change, Record, Row, RowsOf, delete, put
 from services.shared.runtime.errors import DomainError, RequestIdReused
 
-StoredAnswer = Item | PublishedPrimary | DomainError
+type StoredAnswer = Item | PublishedPrimary | DomainError
 """Results that can be stored."""
 
 ANSWER_TYPES: Final[dict[str, Any]] = {

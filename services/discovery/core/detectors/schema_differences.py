@@ -10,7 +10,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import Lack, Shortfall
 
-Objects = Mapping[ObjectName, Definition]
+type Objects = Mapping[ObjectName, Definition]
 
 _KINDS_THAT_AFFECT_WRITES: Final = frozenset(
     {Kind.COLUMN, Kind.UNIQUE_KEY, Kind.FOREIGN_KEY, Kind.CHECK, Kind.PARTITION, Kind.TRIGGER, Kind.EVENT}

@@ -33,7 +33,7 @@ _MAX_LISTED: Final = 20
 _MAX_REPORTED: Final = 100
 _BACKUP_GRANTS: Final = frozenset({("SELECT", EVERYWHERE), ("LOCK TABLES", EVERYWHERE)})
 _MAX_TEXT_LENGTH: Final = 500
-_MismatchId = tuple[Lack, str]
+type _MismatchId = tuple[Lack, str]
 
 
 @dataclass(frozen=True, slots=True)

@@ -201,7 +201,7 @@ The first probe of a server takes ten times the CPU time of a later probe, so ma
 all clusters.
 """
 _NS_PER_ADDED: Final = 1_000_000_000 // ADDED_PER_SECOND
-OnRefused = Callable[[InstanceKey, str], None]
+type OnRefused = Callable[[InstanceKey, str], None]
 
 
 class Frontier:

@@ -64,7 +64,7 @@ _MIN_FLEET_SIZE: Final = 50
 """Smaller fleets count as this size, so that a single late probe cannot lengthen the probe interval too much."""
 
 
-_Heap = list[tuple[int, InstanceKey]]
+type _Heap = list[tuple[int, InstanceKey]]
 
 
 @dataclass(frozen=True, slots=True)

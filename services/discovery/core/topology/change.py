@@ -17,7 +17,7 @@ from services.shared.topology.reading import Reading
 from services.shared.topology.reading_update import ChannelPositions, ChannelUpdate, Positions
 from services.shared.topology.server import SemiSync
 
-_Getter = Callable[[Any], Any]
+type _Getter = Callable[[Any], Any]
 
 
 def _make_getter_without(value_type: type[Any], *excluded_names: str) -> attrgetter[Any]:

@@ -396,7 +396,7 @@ _AFTER_PROMOTION: Final = (HookPoint.POST_PRIMARY_FAILOVER, HookPoint.POST_FAILO
 _AFTER_RELOCATION: Final = (HookPoint.POST_INTERMEDIATE_FAILOVER, HookPoint.POST_FAILOVER)
 _AFTER_OTHER_RECOVERY: Final = (HookPoint.POST_FAILOVER,)
 
-Points = tuple[HookPoint, ...]
+type Points = tuple[HookPoint, ...]
 _POINTS_BY_KIND: Final[Mapping[RecoveryKind, tuple[Points, Points]]] = {
     RecoveryKind.DEAD_PRIMARY: (_BEFORE_FAILOVER, _AFTER_PROMOTION),
     RecoveryKind.DEAD_CO_PRIMARY: (_BEFORE_FAILOVER, _AFTER_PROMOTION),

@@ -8,7 +8,7 @@ from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState,
 from services.recovery.core.procedures.candidates.choice import rank_candidates
 from services.shared.topology.key import InstanceKey
 
-RefusedPlan = tuple[PlanRefusal, str]
+type RefusedPlan = tuple[PlanRefusal, str]
 _WITHOUT_PROMOTION = Loss(LossState.UNKNOWN, "", "no replica may be promoted")
 
 

@@ -11,7 +11,7 @@ from typing import Final, NoReturn
 
 from services.recovery.controller.state import NodeState
 
-Routes = Mapping[str, tuple[int, bool | None]]
+type Routes = Mapping[str, tuple[int, bool | None]]
 """By cluster ID: the epoch that the gateway knows, and whether that primary may receive writes; None = no evidence."""
 
 _POLL_S: Final = 0.5

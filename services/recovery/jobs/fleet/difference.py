@@ -29,7 +29,7 @@ lazy from services.recovery.core.model.planned_work import Drill
 lazy from services.recovery.core.model.servers.record import ClusterRecord, RecordUpdate
 lazy from services.recovery.core.rules.decision.standby_declarations import declare_attached_standbys
 
-Values = Mapping[str, Any]
+type Values = Mapping[str, Any]
 _NOT_SET: Final = "not set"
 
 

@@ -147,7 +147,7 @@ class _Server:
         return next(map(key_of, await self.rows(definition.select_boundary(span, row_count))), span[1])
 
 
-_Read = Callable[[_Server, Collection[Key], bool], Awaitable[Mapping[Key, Hashable]]]
+type _Read = Callable[[_Server, Collection[Key], bool], Awaitable[Mapping[Key, Hashable]]]
 """Returns the values of keys on a server, with uncommitted changes if the last argument is true."""
 
 

@@ -17,7 +17,7 @@ from services.shared.mysql.dialect import SYSTEM_DATABASES, identifier, literal
 from services.shared.mysql.results import Row
 
 Key = tuple[str, ...]
-Range = tuple[Key, Key]
+type Range = tuple[Key, Key]
 """The rows after the first key, up to the second one. An empty key is no bound."""
 
 DATABASES: Final = (

@@ -11,10 +11,10 @@ import grpc
 
 from services.shared.runtime.rpc.status import ErrorTable
 
-OpenChannel = Callable[[str], grpc.aio.Channel]
+type OpenChannel = Callable[[str], grpc.aio.Channel]
 """Returns a new channel to `host:port`, which connects when needed; the caller closes it."""
 
-SetServing = Callable[[bool], Awaitable[None]]
+type SetServing = Callable[[bool], Awaitable[None]]
 """Sets the health (`grpc.health.v1`) of a process and all its services."""
 
 

@@ -136,7 +136,7 @@ _MAX_NAME: Final = 200
 _MAX_REQUEST: Final = 32 << 10
 _STATUS_DETAILS: Final = "grpc-status-details-bin"
 
-Replaced = Callable[[str, Message], Message | None]
+type Replaced = Callable[[str, Message], Message | None]
 """Returns what a call is about to replace or end: full name of the method, request. None: nothing, or not known.
 
 May raise `InvalidField` for a request that is about to be refused.

@@ -61,7 +61,7 @@ _NOTABLE_STEP: Final = timedelta(seconds=1)
 
 type Take[T] = Callable[[T, bool], Awaitable[None] | None]
 """Receives each message, and whether it is the first of its stream. The next one is read after it has returned."""
-Lose = Callable[[str], Awaitable[None] | None]
+type Lose = Callable[[str], Awaitable[None] | None]
 """Receives the reason whenever a stream breaks or cannot be opened."""
 
 
@@ -164,7 +164,7 @@ class RenewingChannel(grpc.aio.Channel):
         await self._next().channel_ready()
 
 
-ChannelOptions = Sequence[tuple[str, int | str]]
+type ChannelOptions = Sequence[tuple[str, int | str]]
 
 CONNECT_TIMEOUT: Final = ("grpc.min_reconnect_backoff_ms", 2_000)
 """In spite of its name, this is also the connection timeout: three round trips with TLS, and a busy server."""

@@ -18,7 +18,7 @@ from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.runtime.rpc.paging import page_size, parse_token
 from services.shared.topology.key import InstanceKey
 
-Parser = Callable[[Any, str], object]
+type Parser = Callable[[Any, str], object]
 """Takes the value and the path of a field; returns the parsed value, or raises `InvalidField`."""
 
 MAX_WORDS: Final = 1_000

@@ -28,7 +28,7 @@ from services.shared.runtime.errors import DependencyUnavailable, InvalidField
 from services.shared.runtime.rpc.interceptors import at_end
 from services.shared.runtime.watching import WatchEnded, Watchers
 
-OpenStream = Callable[[bytes], Any]
+type OpenStream = Callable[[bytes], Any]
 """Returns the streaming call for an encoded request."""
 _MAX_UNREAD: Final = 120
 

@@ -32,7 +32,7 @@ class CopyHost:
     free_bytes: int = 0
 
 
-CopyHosts = Callable[[InstanceKey], CopyHost | None]
+type CopyHosts = Callable[[InstanceKey], CopyHost | None]
 """Returns the host of a server, or None if the server has no agent that allows copies."""
 
 

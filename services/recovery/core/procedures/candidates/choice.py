@@ -41,7 +41,7 @@ from services.shared.topology.key import InstanceKey
 
 PREFERRED: Final = (PromotionRule.MUST, PromotionRule.PREFER)
 
-_MissingGtids = Mapping[InstanceKey, GtidSet]
+type _MissingGtids = Mapping[InstanceKey, GtidSet]
 """The transactions that other replicas have received, by the replica that lacks them."""
 
 

@@ -165,4 +165,4 @@ class Waiting:
     unread: InstanceKey | None = None
 
 
-Move = Store | Switchover | Copy | CloseSessions | Change | Inspect | Waiting
+type Move = Store | Switchover | Copy | CloseSessions | Change | Inspect | Waiting

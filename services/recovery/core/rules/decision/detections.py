@@ -36,7 +36,7 @@ _KINDS: Final = (
 )
 """The recovery kind that hooks get for a detected problem without a recovery, by a substring of the problem's name."""
 
-DetectionKey = tuple[InstanceKey, bool]
+type DetectionKey = tuple[InstanceKey, bool]
 """The failed server, and whether its problem has an automatic recovery (`Finding.actionable`)."""
 
 

@@ -36,7 +36,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
-Verifications = Mapping[InstanceKey, Verification]
+type Verifications = Mapping[InstanceKey, Verification]
 """The running or last verification of each replica, by the replica's recorded address."""
 
 _RETRY_DELAY: Final = timedelta(hours=1)
