@@ -7,7 +7,8 @@ keys by address gives each endpoint an identity of its own, and lets replicas re
 import time
 import uuid
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 from functools import lru_cache
 from typing import Final

@@ -1,7 +1,7 @@
 """A fleet that exists as values only, and a prober that reads it at once: all is measured but the probing."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 from uuid import NAMESPACE_DNS, uuid5

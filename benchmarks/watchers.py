@@ -6,7 +6,7 @@ import tempfile
 import time
 from asyncio.subprocess import PIPE
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from pathlib import Path
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-import dataclasses
+import copy
 import json
 import os
 import shlex
@@ -241,7 +241,7 @@ class Sites:
         run("cp", "--archive", self._template.data, disk.path / "data")
         server.agent = self._agent_on(server.host, server.disk, {"port": PORT + 1})
         self._cleanup.callback(server.agent.kill)
-        neighbor = dataclasses.replace(
+        neighbor = copy.replace(
             server, server_id=next(self._server_ids), disk=disk, port=PORT + 1, _process=None, _supervisor=None
         )
         self._cleanup.push_async_callback(neighbor.kill)

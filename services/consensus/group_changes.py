@@ -5,7 +5,8 @@ Temporary obstacles, such as a new leader or another uncommitted change, are wai
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Final
 
 from services.consensus.app import ConsensusApp

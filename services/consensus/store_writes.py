@@ -9,7 +9,8 @@ Messages that depend on a batch wait until it is durable (C1).
 
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Final
 
 from services.consensus.core.raft.events import Persisted

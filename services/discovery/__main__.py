@@ -5,7 +5,7 @@ import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 from services.discovery.assemble import DiscoveryPorts, LastReading, OnSignal, assemble

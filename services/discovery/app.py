@@ -10,7 +10,7 @@ import math
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from operator import attrgetter
 from typing import Final

@@ -9,7 +9,8 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from typing import Final
 
 from services.discovery.core.detectors.suspicion import Burst, extract_evidence, is_equivalent, with_evidence

@@ -7,7 +7,7 @@ combined as length-delimited fields, see "Encoding" in the Protocol Buffers Docu
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from itertools import chain
 from typing import Final

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Iterable
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 from primacy.consensus.v1 import journal_pb2, registry_pb2

@@ -4,7 +4,8 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, replace
+from copy import replace
+from dataclasses import asdict
 from typing import Any, Final
 
 from primacy.discovery.v1 import discovery_pb2 as pb

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.discovery.core.detectors.schema_differences import (

@@ -5,7 +5,7 @@ import json
 import re
 import ssl
 from contextlib import closing
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

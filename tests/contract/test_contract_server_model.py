@@ -5,7 +5,7 @@ A history runs on the model first. Real servers must then reach the model's stat
 
 import asyncio
 from collections.abc import AsyncIterator
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-import dataclasses
+import copy
 import random
 import secrets
 import signal
@@ -292,7 +292,7 @@ class Nemesis:
         sites = self._sites
         if len(sites.servers) < _MAX_SERVERS:
             site = self._chance.choice(SITES)
-            replica = await sites.add_server(dataclasses.replace(sites.servers[1].spec, name="new", data_center=site))
+            replica = await sites.add_server(copy.replace(sites.servers[1].spec, name="new", data_center=site))
             await sites.clone(replica, primary)
             await self._command(f"discover {replica}")
 

@@ -8,7 +8,7 @@ only an agent, which is upgraded to the second package.
 import asyncio
 import re
 import sys
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Final
 

@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import random
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from primacy.recovery.v1 import hook_pb2_grpc

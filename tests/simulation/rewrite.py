@@ -4,7 +4,7 @@ import argparse
 import gc
 import multiprocessing
 import sys
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 from tests.simulation.rounds import play, shrink

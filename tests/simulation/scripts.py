@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 from primacy.analysis.v1.analysis_pb2 import Condition

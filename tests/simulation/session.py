@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence, Set
 from contextvars import ContextVar
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from functools import lru_cache, partial
 from typing import Any, Final

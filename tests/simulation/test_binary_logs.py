@@ -1,7 +1,7 @@
 """The policy purges binary logs from small disks during faults, and strands no member that it has not given up."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

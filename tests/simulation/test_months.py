@@ -1,7 +1,7 @@
 """Ordinary months are what the installation page describes, and skipped time disturbs nothing."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,7 +1,7 @@
 """A branch that an operator detaches and makes writable becomes a cluster, and no advice discards its writes."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 
 import pytest
 from primacy.recovery.v1 import health_pb2

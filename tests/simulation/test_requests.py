@@ -1,7 +1,7 @@
 """When the requests of operators take effect."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 import pytest

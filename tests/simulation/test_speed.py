@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 import pytest

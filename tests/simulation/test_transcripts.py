@@ -2,7 +2,7 @@
 
 import asyncio
 import difflib
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any, Final
 

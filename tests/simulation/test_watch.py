@@ -1,7 +1,7 @@
 """Rounds in which discovery compares responses as bytes, as it does in a large fleet."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 import pytest

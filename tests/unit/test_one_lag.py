@@ -1,6 +1,6 @@
 """Each place that shows or uses the lag of a replica has the same one."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

@@ -7,7 +7,7 @@ change; a full re-evaluation would produce the same findings.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import datetime
 
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions, LostDataCenter

@@ -11,7 +11,7 @@ positions are compared, and the other checks do not run.
 import re
 from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import datetime
 from typing import Final
 

@@ -2,7 +2,7 @@
 
 import uuid
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from typing import Any, Final
 

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from itertools import starmap
 from typing import Any, Final

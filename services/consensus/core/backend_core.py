@@ -13,7 +13,7 @@ once it is durable there as well. So a backend that has lost acknowledged entrie
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from msgspec import structs

@@ -9,7 +9,8 @@ Two records are written alternately, each in its own sector, so that a power fai
 """
 
 import os
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 

@@ -10,7 +10,8 @@ and sufficient to tell whether a transaction was committed.
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from itertools import chain
 from typing import Any, Final
 

@@ -1,6 +1,6 @@
 """`primacy access accounts`: the SQL for primacy's accounts on the database servers."""
 
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Annotated, TypedDict
 

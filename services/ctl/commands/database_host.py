@@ -6,7 +6,8 @@ Each offer is first planned, which asks all questions and changes nothing. Enter
 import contextlib
 import socket
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 

@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from collections import deque
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from typing import Final, NoReturn
 

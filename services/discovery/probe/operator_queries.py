@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+from copy import replace
 
 from services.discovery.core.model import QueryResults
 from services.discovery.core.probes.statements import describe_gap

@@ -1,7 +1,7 @@
 """Client of the consensus service on this node: journal, directory, lease, policies. Translates its errors."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any, Final, NoReturn
 

@@ -20,7 +20,7 @@ import logging
 import threading
 import time  # noqa: TID251  Only the threads of the executor sleep.
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from typing import Any, Final, NoReturn
 
 import grpc

@@ -10,7 +10,7 @@ on the same session.
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from functools import partial
 from itertools import islice

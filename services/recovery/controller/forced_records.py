@@ -1,6 +1,6 @@
 """Lets the leader record the writes that an operator has forced without it; see `procedures/forced_writes.py`."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Final

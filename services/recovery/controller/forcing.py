@@ -7,7 +7,7 @@ applies until a leader has recorded it: also after a restart of this node, or of
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Final, NoReturn, override
 

@@ -7,7 +7,7 @@ import asyncio
 import uuid
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.controller.agent_copy import AgentCopy

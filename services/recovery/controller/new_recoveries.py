@@ -1,7 +1,7 @@
 """Builds the `Recovery` value for a new automatic or requested recovery. Nothing is stored or started here."""
 
 import uuid
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Any
 

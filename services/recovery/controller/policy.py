@@ -8,7 +8,8 @@ Operators set policies and acknowledge recoveries through `OperatorActions`, for
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
 

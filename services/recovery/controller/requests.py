@@ -14,7 +14,7 @@ at a time per cluster, resumed by the next leader, and subject to the same polic
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from functools import partial
 from typing import Final

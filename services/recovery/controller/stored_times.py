@@ -10,8 +10,7 @@ The log has wall-clock times, which are converted to the steady clock when they 
 Times that people give, such as the end of a pause, follow the wall clock, and are left alone.
 """
 
-from copy import copy
-from dataclasses import replace
+from copy import copy, replace
 from datetime import UTC, datetime
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState, Policy

@@ -5,7 +5,7 @@ log (rewind). It also keeps the option file of a MariaDB server.
 """
 
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from services.recovery.controller.node import await_agent

@@ -15,7 +15,7 @@
 import math
 from collections.abc import Callable, Hashable
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

@@ -1,7 +1,7 @@
 """Makes an instance a replica of the current primary, and checks that it applies. Runs in a thread, under the lease."""
 
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

@@ -6,7 +6,7 @@ this time is short enough.
 """
 
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from services.recovery.core.model.operations import StartReplica

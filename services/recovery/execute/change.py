@@ -1,6 +1,6 @@
 """Runs a step of a requested topology change, or its rollback. Runs in a thread, under the lease."""
 
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.operations import (
     ExpectSource,

@@ -1,7 +1,7 @@
 """Changes the settings on which durability depends. Runs in a thread, under the lease."""
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from itertools import islice
 from typing import Final

@@ -1,6 +1,6 @@
 """Removes the channels of a server, or keeps a lost replica from its source. Runs in a thread, under the lease."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.core.model import sequences

@@ -16,7 +16,7 @@ and locked out instead, and a later fence does the rest.
 
 from concurrent.futures import Future
 from contextlib import nullcontext
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from functools import partial
 from typing import Final

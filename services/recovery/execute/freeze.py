@@ -6,7 +6,7 @@ for its end. A replica that already has another source than the failed primary n
 """
 
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.core.model.operations import Operation

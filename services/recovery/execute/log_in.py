@@ -1,7 +1,7 @@
 """Connects a server to the target of a switchover. Runs in a thread, under the lease."""
 
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.operations import WaitForTransactions
 from services.recovery.core.model.step import StepState

@@ -1,6 +1,6 @@
 """Makes a server the primary. Runs in a thread, under the lease."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

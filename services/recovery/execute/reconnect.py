@@ -1,6 +1,6 @@
 """Restarts the IO thread of a replica. Runs in a thread, under the lease."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

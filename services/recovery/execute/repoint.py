@@ -1,7 +1,7 @@
 """Points a replica, or the old primary of a switchover, at its new source. Runs in a thread, under the lease."""
 
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import (

@@ -15,7 +15,7 @@ the sessions that have connected since step 2.
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

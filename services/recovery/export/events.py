@@ -6,7 +6,8 @@ The stream reader of mysql-replication skips compressed events and tagged GTIDs 
 import io
 import zlib
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import IO, Final
 
 from pymysql.protocol import MysqlPacket

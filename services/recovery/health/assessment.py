@@ -2,8 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from copy import deepcopy
-from dataclasses import replace
+from copy import deepcopy, replace
 from datetime import datetime
 from typing import Final
 

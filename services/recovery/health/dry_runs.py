@@ -8,7 +8,8 @@ it does not block the event loop.
 import logging
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Final
 
 from primacy.recovery.v1 import health_pb2 as pb

@@ -1,7 +1,7 @@
 """Checks that the replication password will still work at the next login: its age and its length. Pure."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition

@@ -1,8 +1,8 @@
 """`FailoverReady`: whether a failed primary would be replaced automatically now. Pure."""
 
 from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
-from copy import copy, deepcopy
-from dataclasses import dataclass, replace
+from copy import copy, deepcopy, replace
+from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Final

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 from typing import Final, NoReturn
 
 from primacy.recovery.v1.health_pb2 import ClusterHealth

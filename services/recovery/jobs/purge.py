@@ -9,7 +9,8 @@ import logging
 import math
 from collections import defaultdict, deque
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from typing import Final, NoReturn
 
 from primacy.recovery.v1.health_pb2 import AgentReport

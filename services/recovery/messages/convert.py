@@ -5,7 +5,7 @@ a record has 256 KB.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from functools import lru_cache, reduce
 from operator import or_

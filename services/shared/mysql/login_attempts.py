@@ -11,7 +11,7 @@ import ssl
 import threading
 import weakref
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from typing import Final, NamedTuple
 
 from services.shared.mysql.errors import AccessDenied, MysqlError, ServerTimeout, error_kind

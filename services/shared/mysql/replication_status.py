@@ -10,7 +10,7 @@ the server does not support. MariaDB shows it in `SHOW ALL SLAVES STATUS`, excep
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 

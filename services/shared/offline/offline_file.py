@@ -16,7 +16,7 @@ consistent, so that it does not matter which one later code uses:
 
 import sys
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Final

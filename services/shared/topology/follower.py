@@ -1,6 +1,6 @@
 """Combines the messages of `WatchTopology`; after an interruption it requests only what it missed."""
 
-from dataclasses import replace
+from copy import replace
 
 from primacy.discovery.v1 import discovery_pb2 as pb
 

@@ -1,7 +1,7 @@
 """A core and a state machine with a mistake built in, and a disk nobody waits for."""
 
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
+from copy import replace
 
 from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.election import Elections

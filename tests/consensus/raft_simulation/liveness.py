@@ -1,7 +1,7 @@
 """Liveness mode: everything is healed; then a leader, progress and equal members are due within bounds."""
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from typing import TYPE_CHECKING
 
 from services.consensus.core.raft.model import MILLISECOND

@@ -1,6 +1,6 @@
 """Operators: transfers, members that join, are promoted, replaced and removed, preferences, step-down (8, 9)."""
 
-from dataclasses import replace
+from copy import replace
 from typing import TYPE_CHECKING
 
 from services.consensus.core.raft.events import (

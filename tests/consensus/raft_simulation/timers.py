@@ -4,7 +4,7 @@ The random numbers are separate from those of the world.
 """
 
 import random
-from dataclasses import replace
+from copy import replace
 from typing import TYPE_CHECKING, Final
 
 from services.consensus.core.raft.model import MILLISECOND, CoreSettings

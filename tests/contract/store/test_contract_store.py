@@ -1,6 +1,6 @@
 """What every store must do, whatever database it is on (14)."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 from msgspec import structs

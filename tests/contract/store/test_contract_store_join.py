@@ -1,6 +1,6 @@
 """A member that joins a group: blank, without a group until it is told which."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -3,7 +3,7 @@
 import json
 import os
 import sys
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from subprocess import run
 from typing import Any

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import signal
 import time
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

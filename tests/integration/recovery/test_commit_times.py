@@ -1,7 +1,7 @@
 """The backward reading of commit times, and the doubts that only real servers show."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 import pytest

@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import uuid
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any

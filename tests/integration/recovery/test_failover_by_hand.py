@@ -1,6 +1,6 @@
 """A failover that a person wants of a primary that was dead before anything watched it; consensus is a fake."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

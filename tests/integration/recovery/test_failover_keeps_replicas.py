@@ -1,7 +1,7 @@
 """What a failover has to carry over for the replicas and the jobs of a cluster, on real servers."""
 
 import uuid
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 

@@ -2,7 +2,7 @@
 
 import itertools
 import uuid
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 import pytest

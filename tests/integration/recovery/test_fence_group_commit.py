@@ -1,7 +1,7 @@
 """No fence acknowledges a commit of a group that waits for a replica; consensus is a fake, and there is no agent."""
 
 import uuid
-from dataclasses import replace
+from copy import replace
 
 import pytest
 from pymysql import MySQLError

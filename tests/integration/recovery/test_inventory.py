@@ -1,7 +1,7 @@
 """The comparison of a copy with its donor, on one real server at two moments."""
 
 from contextlib import closing
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

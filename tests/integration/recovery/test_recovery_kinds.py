@@ -1,6 +1,6 @@
 """Recoveries other than failovers, on real servers; consensus is a fake."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

@@ -1,7 +1,7 @@
 """What callers of the recovery service get over the wire: values, errors with their reasons, pages."""
 
 from collections.abc import AsyncIterator
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import grpc

@@ -1,6 +1,6 @@
 """A re-point leaves everything of a channel as it was but the source, on real servers."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any

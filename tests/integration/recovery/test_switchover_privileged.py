@@ -3,7 +3,7 @@
 import asyncio
 import uuid
 from contextlib import nullcontext
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 import pymysql

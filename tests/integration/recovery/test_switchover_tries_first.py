@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import uuid
 from collections.abc import AsyncIterator
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from functools import partial
 

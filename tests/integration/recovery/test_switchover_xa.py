@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import threading
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pymysql

@@ -1,6 +1,6 @@
 """Replicas are re-pointed to a server whose name only the nodes can resolve."""
 
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 import pytest

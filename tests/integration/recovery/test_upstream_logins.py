@@ -1,7 +1,7 @@
 """The login with which a node tries the password of an upstream, on real servers."""
 
 import os
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 import pytest

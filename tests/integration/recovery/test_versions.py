@@ -2,7 +2,7 @@
 
 import asyncio
 import uuid
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

@@ -7,7 +7,7 @@ import re
 import signal
 import socket
 import time
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 import pytest

@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import ExitStack, closing
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

@@ -17,7 +17,7 @@ This module passes the events on to them, and keeps the ledger of each cluster.
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import TYPE_CHECKING, Final
 
 from primacy.recovery.v1 import health_pb2

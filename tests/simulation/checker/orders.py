@@ -7,7 +7,8 @@ has two answers: what *may* be in force excuses primacy, and only what *surely* 
 import math
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, fields, replace
+from copy import replace
+from dataclasses import dataclass, field, fields
 from datetime import timedelta
 from typing import Any, Final
 

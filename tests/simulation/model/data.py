@@ -5,7 +5,8 @@ GTIDs are implemented here a second time on purpose: a mistake in the product's 
 
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from services.shared.topology.channel import BinlogPosition

@@ -1,6 +1,7 @@
 """How flavors and versions differ. The model has no other branch on them, except for the form of GTIDs and of rows."""
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Final
 
 from services.shared.mysql.dialect import Dialect

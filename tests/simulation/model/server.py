@@ -6,7 +6,8 @@ import itertools
 import uuid
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextvars import copy_context
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from services.shared.mysql.errors import (

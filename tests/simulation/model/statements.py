@@ -1,6 +1,6 @@
 """What each operation of recovery does to a server. It does not use `Operation.apply`, which is only a prediction."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.core.model import operations as op

@@ -1,7 +1,7 @@
 """Recovery's connections to servers of the lab, with and without pinned keys."""
 
 from contextlib import closing
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from pathlib import Path
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.servers.inventory import Table

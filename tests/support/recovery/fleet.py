@@ -1,6 +1,6 @@
 """A fleet of servers as values: carries out the commands of a recovery the way the executor does, without MySQL."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from services.recovery.core.model.operations import ChangeSource, StartReplica, apply_all

@@ -1,7 +1,8 @@
 """Fleets of thousands of servers as values: clusters in several data centres, of which one may be gone."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Any, Final
 from uuid import NAMESPACE_DNS, uuid5
 

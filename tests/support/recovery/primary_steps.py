@@ -1,6 +1,6 @@
 """Runs single steps on a primary of the lab."""
 
-from dataclasses import replace
+from copy import replace
 
 from lab import LabInstance
 from services.recovery.core.model.step import Step

@@ -1,6 +1,6 @@
 """The registry of recovery's test nodes."""
 
-from dataclasses import replace
+from copy import replace
 
 from primacy.consensus.v1 import registry_pb2 as pb
 

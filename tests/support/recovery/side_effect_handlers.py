@@ -1,7 +1,7 @@
 """Hooks and key-value stores as a fake: each does what it is told to, under the lease like the real ones."""
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

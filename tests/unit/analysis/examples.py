@@ -5,7 +5,8 @@ Names of the examples are the names orchestrator has, so that whoever comes from
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from google.protobuf import json_format

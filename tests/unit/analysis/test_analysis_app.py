@@ -4,7 +4,7 @@ import asyncio
 import contextvars
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import NoReturn
 

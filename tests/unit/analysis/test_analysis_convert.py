@@ -1,7 +1,7 @@
 """Findings and events as messages."""
 
 import errno
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

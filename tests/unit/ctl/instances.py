@@ -1,6 +1,6 @@
 """Instances for the tests of the views, with everything as it should be unless said otherwise."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 from services.shared.topology.channel import ReplicationChannel, ThreadState

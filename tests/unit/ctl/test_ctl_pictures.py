@@ -2,7 +2,7 @@
 
 import itertools
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from xml.etree import ElementTree
 
 import pytest

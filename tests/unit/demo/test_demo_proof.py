@@ -1,6 +1,6 @@
 """The demo claims success only for what the servers and the application show."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """Small fleets as values: what probes of them would show, from one line each."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult, RecordedMember

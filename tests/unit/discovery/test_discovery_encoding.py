@@ -1,7 +1,7 @@
 """What readers of the topology get: snapshots in parts, changes, and only what they missed after a broken stream."""
 
 import random
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from uuid import UUID
 

@@ -1,7 +1,7 @@
 """A failure waits for a bounded amount of routine work, whatever the size of the fleet. The work is counted."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,7 @@
 """How soon watchers hear of changes, and how many messages those are."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from services.discovery.core.model import Delta, ProbeLimits, StoredTopology

@@ -1,6 +1,6 @@
 """The address that routers get for a server."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """Which readings show a gateway without a leader that the primary was not replaced."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

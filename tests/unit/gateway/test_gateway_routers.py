@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable
-from dataclasses import replace
+from copy import replace
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.node_report_pb2 import RouterReport

@@ -14,7 +14,8 @@ import contextlib
 import re
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from primacy.client.cache import Answer

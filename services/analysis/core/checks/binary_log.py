@@ -1,7 +1,7 @@
 """Rules about the binary log, GTIDs, and semi-synchronous replication."""
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

@@ -8,7 +8,7 @@ A further continuous check needs an entry here and in `NOTICES`, and a value of 
 """
 
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

@@ -7,7 +7,8 @@ acknowledged. Transactions that no client saw committed are no loss and no risk:
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Final
 
 from services.analysis.core.registry import Consequences, EndedRecovery

@@ -2,7 +2,8 @@
 
 import enum
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 from services.analysis.core.checks.model import Fault, Subject, Verdict
 from services.shared.mysql.change_source import change_channel

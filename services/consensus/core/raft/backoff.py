@@ -7,7 +7,7 @@ Members need not agree on their timers: each request names the promise that it a
 responses extend the lease (L2).
 """
 
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.consensus.core.raft.model import MILLISECOND, CoreSettings

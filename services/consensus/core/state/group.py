@@ -1,7 +1,8 @@
 """The version that the group has agreed on, and the membership changes that a leader makes automatically."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Any, Final
 
 from services.consensus.core.errors import VersionNotSupported

@@ -1,7 +1,7 @@
 """Builds the summary of each cluster that clients see: name, primary, and number of servers. No I/O, no clock."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 
 from services.discovery.core.clusters.classification import Annotations
 from services.discovery.core.clusters.membership import Membership

@@ -1,6 +1,6 @@
 """Detects stalled commits (`Instance.commit_wait`) from successive probes of one server. No I/O, no clock."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -4,7 +4,7 @@ The error number of a write probe shows why a write fails. The latency trend of 
 connections distinguishes a saturated server from a dead one.
 """
 
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -9,7 +9,7 @@ A replica discards each event with its own server ID, without an error and witho
 MariaDB advances its GTID position over what it discards. But its GTIDs name the server ID of their writer.
 """
 
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 

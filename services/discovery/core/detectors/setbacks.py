@@ -9,7 +9,7 @@ In all functions, `old` and `new` are two successive readings of the same server
 
 import re
 from collections.abc import Iterable
-from dataclasses import replace
+from copy import replace
 from datetime import datetime
 from typing import Final
 

@@ -14,7 +14,7 @@ A replica is also probed at the moment when its heartbeats become overdue.
 
 import errno
 from collections.abc import Collection
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Final
 

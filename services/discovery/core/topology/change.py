@@ -6,7 +6,6 @@ discovery, and the remaining fields are *reported* by the server. Each compariso
 """
 
 from collections.abc import Callable
-from dataclasses import fields
 from datetime import timedelta
 from operator import attrgetter
 from typing import Any, Final
@@ -16,13 +15,14 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.reading_update import ChannelPositions, ChannelUpdate, Positions
 from services.shared.topology.server import SemiSync
+from services.shared.topology.value import Value
 
 type _Getter = Callable[[Any], Any]
 
 
-def _make_getter_without(value_type: type[Any], *excluded_names: str) -> attrgetter[Any]:
+def _make_getter_without(value_type: type[Value], *excluded_names: str) -> attrgetter[Any]:
     """Return a function that gets all fields of a value except `excluded_names`, for a cheap comparison."""
-    names = [field.name for field in fields(value_type)]
+    names = value_type.__struct_fields__
     assert set(excluded_names) <= set(names), set(excluded_names) - set(names)
     return attrgetter(*(name for name in names if name not in excluded_names))
 

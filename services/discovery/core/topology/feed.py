@@ -7,7 +7,8 @@ instance, regardless of the number of changes.
 
 from collections import OrderedDict
 from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 from services.discovery.core.model import Delta
 from services.shared.runtime.errors import RevisionCompacted

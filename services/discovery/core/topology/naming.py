@@ -8,7 +8,8 @@ and the previous result stays until a lookup succeeds.
 import enum
 import ipaddress
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 

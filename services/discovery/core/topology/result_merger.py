@@ -8,7 +8,7 @@ Every method that returns a `Delta` returns the changes that it has made to the 
 
 import errno
 from collections.abc import Iterable
-from dataclasses import replace
+from copy import replace
 from datetime import datetime
 
 from services.discovery.core.model import Delta, ProbeFailure, ProbeResult

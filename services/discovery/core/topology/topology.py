@@ -10,7 +10,7 @@ variable `stored` is a server's entry in `Topology.instances` before the update.
 
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from itertools import islice, takewhile
 from typing import Final

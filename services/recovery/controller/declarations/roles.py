@@ -1,7 +1,7 @@
 """Pauses and resumes a cluster, and records the roles that an operator gives to its servers."""
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 
 from primacy.advice.v1.impact_pb2 import Impact
 

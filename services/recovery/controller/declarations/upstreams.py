@@ -1,6 +1,6 @@
 """Accepts and removes upstreams: sources outside of a cluster from which its primary replicates."""
 
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.controller.declarations.records import AGAIN_S, MAX_WAIT, Outcome, Records
 from services.recovery.core.model.errors import DeclarationRefused

@@ -7,7 +7,7 @@ and the cost where these are always the same. A test runs each command, and comp
 import enum
 import json
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

@@ -16,7 +16,8 @@ keep working. An unknown value has no variable, and its placeholder is not repla
 import enum
 import uuid
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Final
 

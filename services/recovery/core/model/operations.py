@@ -10,7 +10,8 @@ In all methods, `before` is the state of the server before the operation. A docs
 import enum
 import re
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import ClassVar, Final, Self
 

@@ -1,7 +1,8 @@
 """Plans of recoveries: the candidates with the reason for each decision, the possible loss, the refusal."""
 
 import enum
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final, Self
 

@@ -1,6 +1,7 @@
 """The planned work of a cluster, as its record stores it. The fields are those of `cluster.proto`."""
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import datetime
 
 from services.recovery.core.model.verification import Verification

@@ -9,7 +9,7 @@ drift.
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.step import Step, StepState
 from services.recovery.core.model.steps.applier import ApplierCommand, SlowApplierResult

@@ -14,7 +14,7 @@ backlog, and with a full disk it never would.
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from itertools import accumulate
 from typing import Final

@@ -7,7 +7,7 @@ Example:
 4. The client would skip that transaction without an error. An empty db1:101 prevents the reuse.
 """
 
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.operations import MAX_INJECTED, InjectEmpty, Operations, ReleaseCommits

@@ -18,7 +18,8 @@ replicas are frozen.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Final
 

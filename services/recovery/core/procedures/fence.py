@@ -1,6 +1,6 @@
 """Fences a server that must not take writes, and records its errant transactions. Pure."""
 
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.cluster.situation import as_unreachable
 from services.recovery.core.model.operations import SetReadOnly

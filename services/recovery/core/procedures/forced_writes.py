@@ -7,7 +7,8 @@ No majority has agreed to this, so the node keeps the order until a leader has r
   further write is void, so it becomes a `rival`: no rewind or rebuild removes its writes before an operator chooses.
 """
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 from services.recovery.core.model.cluster.classify import State
 from services.recovery.core.model.cluster.member import Member

@@ -1,7 +1,7 @@
 """Runs the steps of a recovery that keeps its primary. Pure."""
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.step import RecoveryState, Step, StepKind
 from services.recovery.core.model.steps.command import GuardResult

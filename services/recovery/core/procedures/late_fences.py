@@ -4,7 +4,7 @@ A cluster has only one open recovery at a time, so the open recovery must do thi
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -13,7 +13,7 @@ has every transaction that the replica has received. So a failover loses nothing
 """
 
 from collections.abc import Iterator
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.operations import ReleaseCommits
 from services.recovery.core.model.recovery import PREEMPTED_BY

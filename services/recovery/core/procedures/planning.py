@@ -1,7 +1,7 @@
 """Plans any recovery: calls the planner for its kind. Pure."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.core.model.cluster.cluster import Cluster

@@ -11,7 +11,7 @@ Terms:
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from itertools import chain, islice
 from typing import Final

@@ -11,7 +11,7 @@ allows that. Otherwise it suspends the writes of db1 if they hang already, or it
 """
 
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

@@ -8,7 +8,7 @@ A goal is the semi-sync setting that a server should have.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

@@ -1,7 +1,7 @@
 """Plans that do nothing, with the reason. Pure."""
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, Plan, PlanRefusal, PromotionCandidate

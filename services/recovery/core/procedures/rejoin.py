@@ -13,7 +13,7 @@ deadlock. Example on MariaDB:
 4. So db2 suspends its writes, imports up to 120 without semi-sync, and reopens. Then db1 is attached.
 """
 
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.cluster.drift import needs_row_check
 from services.recovery.core.model.cluster.situation import (

@@ -14,7 +14,8 @@ tries the next.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from typing import Final
 
 from services.recovery.core.model.cluster.situation import Situation, as_unreachable, describe_unreachable, instance_of

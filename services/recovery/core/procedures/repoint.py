@@ -17,7 +17,7 @@ than its source's log. Any other move needs a match by commit times (see `server
   then continues at the end of the log of db2.
 """
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from services.recovery.core.model import sequences

@@ -3,7 +3,7 @@
 The server then rejoins like any other former primary. `safety/rewind.py` has the conditions.
 """
 
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.cluster.drift import get_rewound_gtids, needs_row_check
 from services.recovery.core.model.plan import ExtraTransactions, LossState

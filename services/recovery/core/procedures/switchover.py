@@ -10,7 +10,7 @@ The target is the replica to promote. The planner is in the second half of this 
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Final
 

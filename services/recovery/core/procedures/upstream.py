@@ -6,7 +6,7 @@ promotion had to leave out, for example on a former primary that returns.
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model import advised
 from services.recovery.core.model.cluster.cluster import Cluster

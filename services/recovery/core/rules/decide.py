@@ -4,7 +4,7 @@ A *call* is the result of a rule: an `Action` to start a recovery, or a `Wait` f
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.cluster.classify import State
 from services.recovery.core.model.cluster.cluster import Cluster

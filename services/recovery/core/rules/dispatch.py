@@ -6,7 +6,8 @@ such as a rebuild.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Final
 
 from services.recovery.core.model.change import ChangeKind

@@ -1,7 +1,7 @@
 """Updates each member's data drift before the rules run. Pure. `cluster/drift.py` explains drift."""
 
 from collections.abc import Iterator
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.cluster.classify import State
 from services.recovery.core.model.cluster.drift import select_spreading_drift, spread_primary_drift

@@ -1,7 +1,7 @@
 """The effects of the rules in `rules.py`: change a server's record, request a recovery, or advise an operator. Pure."""
 
 from collections.abc import Iterator
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.core.model.cluster.classify import State

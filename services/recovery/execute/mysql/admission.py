@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final, NamedTuple, NoReturn
 

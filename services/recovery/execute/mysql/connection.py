@@ -6,7 +6,7 @@ A session shows its fencing token in its program name, as `primacy:<token>`.
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from itertools import product
 from typing import Final

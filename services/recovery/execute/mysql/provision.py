@@ -6,7 +6,7 @@ It belongs to no cluster yet, so this is not a step of a recovery. Each statemen
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

@@ -15,7 +15,7 @@ nodes stay at the usual one.
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

@@ -1,7 +1,7 @@
 """Messages to people: about recoveries, and about incidents in the words of the status. Pure."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 

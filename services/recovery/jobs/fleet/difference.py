@@ -6,7 +6,7 @@ The core is imported lazily: the command line checks files with this module, and
 import unicodedata
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import replace
+from copy import replace
 from functools import cached_property
 from typing import Any, Final
 from uuid import NAMESPACE_URL, uuid5

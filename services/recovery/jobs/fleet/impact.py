@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 
 from primacy.advice.v1.impact_pb2 import Impact
 from primacy.consensus.v1 import registry_pb2 as pb

@@ -7,7 +7,8 @@ never relayed. Consensus must not relay: large responses of other processes woul
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Any, Final, NoReturn
 
 import grpc

@@ -1,6 +1,6 @@
 """The analyst over time: events in, changes of findings out."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

@@ -1,6 +1,6 @@
 """A stopped SQL thread is excused for as long as a backup and its catch-up can take."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,7 @@
 """Topologies that should not be: they are judged all the same, and nothing healthy is made of what is not known."""
 
 import json
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 import pytest

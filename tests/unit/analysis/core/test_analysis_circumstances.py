@@ -1,6 +1,6 @@
 """What counts as valid, replicating, failing, lagging; and what a role is."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

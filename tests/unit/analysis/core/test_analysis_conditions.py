@@ -1,7 +1,7 @@
 """The conditions of a cluster, from readings over time."""
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,7 @@
 """A replica that says it still receives from a primary whose process has ended."""
 
 import errno
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

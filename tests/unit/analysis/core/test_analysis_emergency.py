@@ -1,6 +1,6 @@
 """What is read again, how often, and for which findings."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,7 +1,7 @@
 """A primary responds until second 1, and misses its probes from then on."""
 
 import errno
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

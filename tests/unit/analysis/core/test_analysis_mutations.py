@@ -1,7 +1,7 @@
 """Each line of each table matters: without it, or with its effect undone, an example is judged otherwise."""
 
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 from functools import cache
 from typing import Any
 

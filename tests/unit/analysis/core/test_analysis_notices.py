@@ -1,7 +1,7 @@
 """Each check beyond the decision table: what raises it, what does not, and that it is the only one."""
 
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,7 @@
 """What would break or slow a failover: each rule, on values, with what fixes it."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 

@@ -1,7 +1,7 @@
 """What holds for every topology."""
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from hypothesis import given, settings

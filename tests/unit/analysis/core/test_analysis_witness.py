@@ -1,6 +1,6 @@
 """What a verdict rests on is told with ages and limits."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 from primacy.analysis.v1.analysis_pb2 import Witness

@@ -1,7 +1,7 @@
 """Requests that change the group: what is parsed, what is refused, and that a repeated one means the same."""
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

@@ -1,6 +1,6 @@
 """What a member said it has, beside its database."""
 
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,7 @@
 """Who is let in, and what strangers are told (W1, M7)."""
 
 from contextlib import nullcontext
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

@@ -1,7 +1,7 @@
 """The data directory belongs to one suite, and to one process at a time."""
 
 import socket
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,7 @@
 """Which processes make a suite, and what each is told."""
 
 import json
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 from services.consensus.settings import ConsensusSettings

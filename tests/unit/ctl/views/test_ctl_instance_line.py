@@ -1,6 +1,6 @@
 """The cells and the notes of one instance: what was not read is `?`, never fine."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

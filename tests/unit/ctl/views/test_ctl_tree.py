@@ -1,6 +1,6 @@
 """Trees: every shape of replication graph, each instance once, what is not known shown as such."""
 
-from dataclasses import replace
+from copy import replace
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,6 +1,6 @@
 """Which servers `standby set --rebuild` replaces, and which callers may request it."""
 
-from dataclasses import replace
+from copy import replace
 from unittest.mock import Mock
 
 import pytest

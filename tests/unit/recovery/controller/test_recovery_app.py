@@ -1,6 +1,6 @@
 """What a node does by itself, and what it responds, with everything around it faked."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any, Final
 
 import pytest

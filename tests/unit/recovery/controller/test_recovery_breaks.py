@@ -1,6 +1,6 @@
 """A mistake of ours in the middle of a recovery: it ends in a written state, and keeps no later one back."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

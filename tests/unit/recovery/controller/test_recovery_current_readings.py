@@ -1,7 +1,7 @@
 """What a recovery reads again before it decides who follows whom."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from services.recovery.controller.current_readings import CurrentReadings

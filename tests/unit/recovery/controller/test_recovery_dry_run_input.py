@@ -1,6 +1,6 @@
 """A dry run gets the input of the real run: the node's means, the whole request, and the cluster that it concerns."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from lab.nodes.registry_items import policy_item

@@ -3,7 +3,7 @@
 import threading
 from collections import UserDict
 from collections.abc import Iterator
-from dataclasses import replace
+from copy import replace
 
 import pytest
 from primacy.consensus.v1 import consensus_pb2

@@ -1,6 +1,6 @@
 """What the group agrees on is obeyed: where a recovery begins, where a successor is chosen, before each step."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any, Final
 

@@ -1,7 +1,7 @@
 """What people ask for: switchovers, forced failovers, cancelling; with everything around a node faked."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

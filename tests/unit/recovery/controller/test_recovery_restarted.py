@@ -1,6 +1,6 @@
 """A published primary that came back read-only from a restart: when it is made writable, and when it is left so."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

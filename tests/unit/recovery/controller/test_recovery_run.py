@@ -1,6 +1,6 @@
 """One recovery under one lease: intent before act (F6), holds (F5), stopping (F8), handing over."""
 
-from dataclasses import replace
+from copy import replace
 
 from lab.eventually import eventually
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState

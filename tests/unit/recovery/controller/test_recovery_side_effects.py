@@ -1,7 +1,7 @@
 """Hooks and stores along with a recovery: when each has its turn, and what its failure means."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime
 
 import pytest

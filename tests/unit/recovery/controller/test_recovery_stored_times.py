@@ -1,6 +1,6 @@
 """Times of replicated records stay in place when the record arrives again after a step of the wall clock."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,6 +1,6 @@
 """The warnings about disks and binary logs."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,7 @@
 """The verdict is healthy only with evidence, and names what would prevent a failover."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

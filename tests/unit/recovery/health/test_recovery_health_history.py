@@ -1,6 +1,6 @@
 """The history keeps the highest lag and the average write rate of each minute, and never invents a zero."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 from services.recovery.health.history import ClusterHistory, MinuteSeries

@@ -1,6 +1,6 @@
 """When the status makes an incident, what the incident records, and which pages follow from it."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

@@ -1,6 +1,6 @@
 """The work for a cluster is in proportion to its servers, and its dry run does not block the event loop."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -1,6 +1,6 @@
 """The next step of an installation: its order, and the clusters that must not get one."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

@@ -1,6 +1,6 @@
 """The report on a period: what was observed, by which node, and what was not."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

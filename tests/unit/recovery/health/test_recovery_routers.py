@@ -1,6 +1,6 @@
 """How the answers of routers enter the outage of a promotion, and the verdict on a site that is cut off."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

@@ -1,6 +1,6 @@
 """How many transactions each replica is behind."""
 
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.health.replicas import count_transactions_behind
 from services.shared.topology.channel import ThreadState

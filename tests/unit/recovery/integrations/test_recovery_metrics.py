@@ -1,7 +1,7 @@
 """The metrics of hooks, stores and verifications."""
 
 import re
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

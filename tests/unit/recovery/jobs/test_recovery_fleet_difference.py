@@ -2,7 +2,7 @@
 
 import tomllib
 import unicodedata
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from functools import partial
 

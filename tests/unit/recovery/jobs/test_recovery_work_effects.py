@@ -1,7 +1,8 @@
 """A request of planned work reports its effects, even if an error follows them."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 

@@ -1,6 +1,6 @@
 """What the journal keeps comes back as it was written, steps and all."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any, cast
 

@@ -1,6 +1,6 @@
 """Messages, the command line, the console, metrics and the API say the same about a recovery from the journal."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest

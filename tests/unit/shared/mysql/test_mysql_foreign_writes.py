@@ -1,6 +1,6 @@
 """A MariaDB primary whose last write has the `server_id` of another server, as after the replay of a binary log."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

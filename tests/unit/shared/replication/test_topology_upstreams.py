@@ -1,6 +1,6 @@
 """Which channels from outside a cluster could continue on another member."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """Topology values: keys parse or are refused, positions order by number, and messages lose nothing."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -7,7 +7,8 @@ After a stall has caused a degradation, the replicas are *on probation*: commits
 kept up for a while. Otherwise a replica that stutters would end each degradation in its next good moment.
 """
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 

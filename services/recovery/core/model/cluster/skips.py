@@ -17,7 +17,7 @@ as unknown. Example:
 3. When it has ended, the record has `PROCESS-compared`, so the same trace starts no second verification.
 """
 
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.core.model.servers.record import MemberRecord, StopCause

@@ -7,7 +7,8 @@ result, because neither the server nor its agent responds after a power cut. A s
 writable.
 """
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.servers.option_files import OptionFile

@@ -5,7 +5,8 @@ the end of that log (a *rewind*), and block the server's port with a packet filt
 """
 
 import enum
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Final
 

@@ -9,7 +9,8 @@ of the transactions 91-100 may have created that table.
 
 import enum
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from services.shared.topology.instance import Instance

@@ -8,7 +8,8 @@ operator can apply the rest.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 from functools import cached_property
 

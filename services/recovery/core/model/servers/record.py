@@ -6,7 +6,8 @@ identified by its start time in Unix seconds, so a different value means that th
 """
 
 import enum
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 

@@ -7,7 +7,8 @@ A re-point must not change any setting of the channel; differences between two r
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import fields, replace
+from copy import replace
+from dataclasses import fields
 from datetime import timedelta
 from typing import Final
 

@@ -1,6 +1,7 @@
 """The base of APPLY, CATCH_UP and REPOINT, which all wait for the applier (SQL thread) of a replica. Pure."""
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 
 from services.recovery.core.model.recovery import NO_OPTIONS, PromotionPosition

@@ -1,6 +1,6 @@
 """APPLY: a replica applies its relay log. Pure."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from services.recovery.core.model.operations import Operations, SetDelay, StartReplica, StopReplica, Threads

@@ -1,6 +1,7 @@
 """ATTACH: a server that came back, or a copy, becomes a replica of the primary. Pure."""
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 
 from services.recovery.core.model.operations import ChangeSource, Operations, StartReplica, StopReplica

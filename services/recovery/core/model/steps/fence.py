@@ -8,7 +8,8 @@ A fence makes a server read-only and disconnects its clients. The order of its s
 4. So the fence first disconnects the clients with `offline_mode`, and disables semi-sync only afterwards.
 """
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 

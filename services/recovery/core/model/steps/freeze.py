@@ -1,7 +1,8 @@
 """FREEZE: a replica stops receiving, so that its position no longer changes. Pure."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 

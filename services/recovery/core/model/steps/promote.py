@@ -5,7 +5,8 @@ source. So the new primary enables only the events that were running on the old 
 """
 
 from collections.abc import Collection
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 
 from services.recovery.core.model.operations import EnableEvent, Operations, SetReadOnly, StartReplica, dialect_of

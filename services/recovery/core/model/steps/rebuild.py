@@ -1,7 +1,8 @@
 """INVENTORY, PREPARE, EXPORT, COPY and COMPARE: the data of a server is replaced with a copy. Pure."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final
 

@@ -1,6 +1,6 @@
 """RECONNECT: a replica connects to its source again. Pure."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

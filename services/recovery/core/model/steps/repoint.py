@@ -1,6 +1,7 @@
 """REPOINT: a replica, or the old primary of a switchover, gets a new source. Pure."""
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final
 

@@ -1,6 +1,7 @@
 """RESCUE and END_RESCUE: a replica fetches the last transactions of a dead primary from its agent. Pure."""
 
-from dataclasses import dataclass, fields, replace
+from copy import replace
+from dataclasses import dataclass, fields
 from datetime import datetime, timedelta
 
 from services.recovery.core.model.operations import EndRescue, StartRescue

@@ -1,6 +1,7 @@
 """VERIFY: servers are read again, and compared with the plan. Pure."""
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 
 from services.recovery.core.model.step import Step, StepKind

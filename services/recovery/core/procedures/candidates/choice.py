@@ -6,7 +6,8 @@ See `docs/reference/safety.md#the-choice-of-a-replica`.
 
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 from types import MappingProxyType
 from typing import Final, NamedTuple

@@ -7,7 +7,7 @@ first levels the positions, and then tries each replica as the only one with the
 import enum
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from functools import reduce
 from typing import Final, NamedTuple

@@ -5,7 +5,7 @@ All steps are in one lane, so only one replica at a time reconnects, and the oth
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
 from services.recovery.core.model.cluster.situation import Situation

@@ -4,7 +4,8 @@ Planners and their helpers raise `Refused` if the change is impossible or forbid
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from typing import Final
 
 from services.recovery.core.model.binary_logs import LogFile, RunningCopy

@@ -8,7 +8,7 @@ need, so a repeated request continues where the last one stopped.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused

@@ -6,7 +6,7 @@ reattached.
 
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import replace
+from copy import replace
 from types import MappingProxyType
 
 from services.recovery.core.model import sequences

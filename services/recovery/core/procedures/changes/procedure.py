@@ -9,7 +9,7 @@ gets the stop cause `STOPPING` instead.
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.core.model.change import ChangeKind, ChangePlan, Refused

@@ -1,7 +1,7 @@
 """Plans a purge of binary logs, for an operator or for the policy. Pure. The rules are in `safety/binary_logs.py`."""
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.core.model.binary_logs import LogFile

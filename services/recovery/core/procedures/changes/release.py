@@ -5,7 +5,8 @@ undone: those that need it to open a restarted primary, and to keep an acknowled
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Final
 

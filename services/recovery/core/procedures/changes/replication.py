@@ -1,6 +1,6 @@
 """Plans changes of a replica's channel: its threads, delay, positioning and semi-synchronous settings. Pure."""
 
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused

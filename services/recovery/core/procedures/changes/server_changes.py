@@ -5,7 +5,7 @@ empty ones on the primary: all servers then have the same GTIDs, so the replica 
 That hides a difference in the data, so it is refused for transactions that change data, unless an operator insists.
 """
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime
 from typing import Final
 

@@ -6,7 +6,7 @@ In the model, every step succeeds if its server responds, and has the effect tha
 
 from collections import deque
 from collections.abc import Generator, Iterator
-from dataclasses import replace
+from copy import replace
 from uuid import UUID
 
 from services.recovery.core.model.cluster.situation import Situation, as_unreachable, instance_of

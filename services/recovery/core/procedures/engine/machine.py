@@ -17,7 +17,8 @@ The runner and the dry run use the same machine. The classes in `model/steps/` h
 
 import errno
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 

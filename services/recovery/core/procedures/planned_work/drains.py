@@ -11,7 +11,8 @@ starts, so a new leader finds that recovery instead of starting a second one.
 """
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -1,6 +1,6 @@
 """Decides whether a drill, which is a scheduled switchover, runs, and when the next drill is due."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -8,7 +8,8 @@ successful is repeated. Functions raise `WorkRefused` with the reason and the re
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import timedelta
 
 from primacy.advice.v1.impact_pb2 import Impact

@@ -1,7 +1,7 @@
 """Measures what a failover has lost once its old primary has returned, and corrects the estimate. Pure."""
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from operator import attrgetter
 from typing import Final

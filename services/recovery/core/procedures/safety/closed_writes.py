@@ -10,7 +10,7 @@ The record calls a write freeze a `Closure`. Example:
 3. db2 becomes writable only when the operator ends the freeze.
 """
 
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.recovery import Recovery

@@ -8,7 +8,7 @@ stored state (`Cluster.remembered`) tells a later failover which replicas it mus
 """
 
 from collections.abc import Iterable
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 

@@ -4,8 +4,8 @@ They are part of the stored semi-sync state. A failed trial of the default resto
 """
 
 from collections.abc import Collection
-from copy import deepcopy
-from dataclasses import dataclass, replace
+from copy import deepcopy, replace
+from dataclasses import dataclass
 from typing import Final
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState, EarlierSettings

@@ -7,7 +7,7 @@ In the examples, db1 is the old primary, and db2 and db3 are its replicas.
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

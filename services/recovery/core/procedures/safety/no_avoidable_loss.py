@@ -9,7 +9,7 @@ transaction. In the examples, db1 is the old primary, and db2 and db3 are its re
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Final
 

@@ -9,7 +9,7 @@ starts, so that crash recovery rolls those commits back. Example:
 4. No client saw 101 committed, and no other member has it. The agent cuts it from the log, and db1 can rejoin.
 """
 
-from dataclasses import replace
+from copy import replace
 from datetime import datetime
 from typing import Final
 

@@ -5,7 +5,7 @@ known to remove the obstacle. Otherwise the function returns empty advice.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.core.model import advised

@@ -1,7 +1,7 @@
 """Advice for a recovery that its dry run refuses, or whose last attempt has failed. Pure."""
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.core.model import advised

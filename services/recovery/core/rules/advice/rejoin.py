@@ -1,7 +1,7 @@
 """Advice that makes a server a replica again: a rejoin keeps its data, and a rebuild replaces it. Pure."""
 
 from collections.abc import Iterator
-from dataclasses import replace
+from copy import replace
 from typing import Final
 
 from services.recovery.core.model import advised

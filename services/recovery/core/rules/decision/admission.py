@@ -1,6 +1,6 @@
 """Decides which newly discovered servers join a cluster's stored member list, and which members leave it. Pure."""
 
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.member import Member

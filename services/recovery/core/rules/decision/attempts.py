@@ -7,7 +7,8 @@ replicated journal instead, where `RecoveryFilter` finds it.
 
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 

@@ -6,7 +6,8 @@ a `Wait`, which reports why no recovery starts. A *note* is the new stored recor
 
 import enum
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 

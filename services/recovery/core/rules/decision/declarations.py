@@ -6,7 +6,8 @@ Each function takes fresh probe results of the servers. It returns the change as
 
 import re
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from typing import Final
 
 from services.recovery.core.model import advised

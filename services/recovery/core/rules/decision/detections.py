@@ -13,7 +13,8 @@ has the same idempotency key if both nodes saw the same detection time.
 import enum
 import uuid
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 

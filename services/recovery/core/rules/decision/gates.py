@@ -13,7 +13,8 @@ recorded primary writable: only primacy ends the wait of its commits, and opens 
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Final
 
 from services.recovery.core.model import advised

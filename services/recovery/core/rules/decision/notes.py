@@ -8,7 +8,7 @@ Data drift is explained in `cluster/drift.py`.
 
 import uuid
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 

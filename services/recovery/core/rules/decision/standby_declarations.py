@@ -4,7 +4,7 @@ As in `declarations.py`, a function raises `DeclarationRefused` with the reason 
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model import advised
 from services.recovery.core.model.cluster.drift import drift_of

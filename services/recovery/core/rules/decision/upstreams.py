@@ -1,7 +1,7 @@
 """Records upstreams (channels from outside the cluster), and finds members whose channels differ from them. Pure."""
 
 from collections.abc import Iterator
-from dataclasses import replace
+from copy import replace
 
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.upstream import upstream_steps

@@ -6,7 +6,7 @@ has a new applier conflict, or gets a new cause of data drift (see `cluster/drif
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Final
 

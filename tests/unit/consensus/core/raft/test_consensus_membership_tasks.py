@@ -1,6 +1,6 @@
 """What a leader changes in the group by itself (M3), and when it would."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """What of the log may be compacted (N1)."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

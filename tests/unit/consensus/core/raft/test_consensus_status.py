@@ -1,6 +1,6 @@
 """What a member says stands in its way, and what operators should look at (19)."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

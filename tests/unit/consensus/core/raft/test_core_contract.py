@@ -1,6 +1,6 @@
 """What the core promises whoever drives it: determinism, stops, bounds, settings (C3, C4, R8, T2)."""
 
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 import pytest

@@ -1,7 +1,7 @@
 """Configurations of a log, and which change of the group may be made."""
 
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 
 import pytest
 from hypothesis import given

@@ -1,6 +1,6 @@
 """When a leader hands over by itself."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from functools import partial
 

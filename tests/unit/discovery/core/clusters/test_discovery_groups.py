@@ -1,7 +1,7 @@
 """Replication groups, several sources, rings, and servers that somebody only guessed at."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

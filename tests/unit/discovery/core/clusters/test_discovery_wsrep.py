@@ -1,6 +1,6 @@
 """Galera clusters by what a member shows: one group of writers, whose members may not show their addresses."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,7 +1,7 @@
 """A gap in the binary log of a MariaDB replica shows a skip whose other traces a restart has erased."""
 
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any, Final
 

@@ -1,6 +1,6 @@
 """The binary log of a MariaDB primary shows whether it has the last writes of its predecessor before its own."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """A replica is marked only for transactions that its applier has passed, and that it still lacks later."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest

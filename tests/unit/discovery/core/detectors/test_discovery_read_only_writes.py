@@ -1,6 +1,6 @@
 """When a read-only server counts as a writer."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 

@@ -1,6 +1,6 @@
 """Comparisons raise no alarm for what is on its way, and keep one after a promotion."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,6 +1,6 @@
 """How far a hostile server can lead: it names any number of endpoints, and answers at all of them."""
 
-from dataclasses import replace
+from copy import replace
 
 from services.discovery.core.model import DirectoryEntry, ProbeLimits, StoredTopology
 from services.discovery.core.scheduling.frontier import (

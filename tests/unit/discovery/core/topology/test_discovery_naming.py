@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Protocol
 

@@ -3,7 +3,7 @@
 import asyncio
 import errno
 from collections.abc import Iterable
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from itertools import permutations
 

@@ -1,6 +1,6 @@
 """Crawling, forgetting, feeds, pages, identities, urgency."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

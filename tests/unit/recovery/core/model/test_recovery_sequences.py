@@ -1,7 +1,7 @@
 """A statement without a channel name applies to all channels, also to an upstream that an operator has stopped."""
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """The statements that undo a step: what was so before is so again, and nothing else."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

@@ -1,6 +1,6 @@
 """When a MariaDB server `b` is copied by agents, and from which donor."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

@@ -1,4 +1,4 @@
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from services.recovery.core.model.servers.replicate_from import describe_changed_settings, list_unread_settings

@@ -1,6 +1,6 @@
 """Once the replicas follow a successor: it waits for acknowledgements as before, and lost replicas are seen to."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

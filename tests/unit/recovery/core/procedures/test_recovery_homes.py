@@ -1,6 +1,6 @@
 """When the role of the primary returns to its home: p has failed, and a is the primary."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,6 +1,6 @@
 """Where the replicas of a dead intermediate go: `p -> i(r s), x, y`, where `i` dies."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

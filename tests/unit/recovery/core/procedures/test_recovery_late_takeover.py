@@ -1,6 +1,6 @@
 """The next leader takes over late: applications already write to the old primary again."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """Plans for servers whose GTID sets have megabytes: what they cost must not grow with the sets."""
 
-from dataclasses import replace
+from copy import replace
 
 from services.shared.topology.instance import Instance
 from tests.support.calls import calls_of

@@ -1,6 +1,6 @@
 """Before a promotion, a writable replica is made read-only by the mildest step that works."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

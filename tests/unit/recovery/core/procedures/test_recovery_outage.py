@@ -1,6 +1,6 @@
 """When the stated outage begins and ends: with commits that wait for a replica, and after the loss of a leader."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

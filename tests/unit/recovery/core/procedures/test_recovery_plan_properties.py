@@ -1,7 +1,7 @@
 """What holds of every plan, whatever the replicas are like."""
 
 import random
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

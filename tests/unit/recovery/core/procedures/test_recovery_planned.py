@@ -1,6 +1,6 @@
 """Recoveries that do one step after the other: read-only primaries."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

@@ -1,7 +1,7 @@
 """Whom a failover promotes, who is refused, who is lost, and what is executed where."""
 
 import itertools
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

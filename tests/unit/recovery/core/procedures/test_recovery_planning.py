@@ -1,6 +1,6 @@
 """Co-primaries, semi-synchronous replicas, read-only primaries, switchovers: what is planned, what is refused."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

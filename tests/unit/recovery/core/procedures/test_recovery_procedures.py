@@ -1,6 +1,6 @@
 """What holds for every procedure: its dry run equals its run, any leader completes it, and the guards apply."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from itertools import count
 from typing import Any

@@ -1,6 +1,6 @@
 """Replicas of a source nobody reaches connect anew: who, how often, and what is waited for afterwards."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any, Final
 

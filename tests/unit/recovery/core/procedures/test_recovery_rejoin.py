@@ -1,6 +1,6 @@
 """How a former primary `p` follows the current primary `n` again, and when it does not."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

@@ -1,6 +1,6 @@
 """The replicas of a dead server are moved, `p -> i(r s) x`; any leader may go on."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

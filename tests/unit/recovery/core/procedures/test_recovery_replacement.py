@@ -1,7 +1,7 @@
 """Two-step promotion: who replaces the replica that has most, and what becomes of the others."""
 
 import itertools
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -1,6 +1,6 @@
 """Each condition of a rewind, of the kill before it, and of the check after it."""
 
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

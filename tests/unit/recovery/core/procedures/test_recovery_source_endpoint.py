@@ -1,6 +1,6 @@
 """Whether a replica is re-pointed to the name of its new source, or to its address, and whether that serves it."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

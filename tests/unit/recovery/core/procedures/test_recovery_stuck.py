@@ -1,6 +1,6 @@
 """The most advanced replica does not apply what it received, and nobody else has all of that."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -1,6 +1,6 @@
 """A primary that died with all its replicas: who is below them is all that is left."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 from services.recovery.core.model.cluster.situation import Situation

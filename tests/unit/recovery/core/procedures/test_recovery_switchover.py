@@ -1,7 +1,7 @@
 """A switchover on values: its order, what it refuses, how it is put back, and that any leader can take it over."""
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any, Final
 

@@ -1,6 +1,6 @@
 """Which channels get the password of an upstream from the nodes."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """Decisions about MariaDB members whose identity is derived from another endpoint than their present one."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,7 +1,7 @@
 """The tables of `decide`, row by row: a record and readings, and what follows from them."""
 
 import errno
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

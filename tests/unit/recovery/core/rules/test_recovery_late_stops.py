@@ -1,6 +1,6 @@
 """A stop that the server completes after its change has failed is primacy's to undo."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

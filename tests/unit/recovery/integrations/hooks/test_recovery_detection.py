@@ -1,6 +1,6 @@
 """Detection hooks: once per detection, by whoever leads; and what a refusal of theirs means."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Final
 

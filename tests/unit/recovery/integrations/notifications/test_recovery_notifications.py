@@ -1,6 +1,6 @@
 """What people are told about a recovery, who gets it, and the trace that it leaves."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest

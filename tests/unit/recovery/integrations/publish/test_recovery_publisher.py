@@ -5,7 +5,7 @@ import queue
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,7 @@
 """What stores should say, and what is written to one that says something else."""
 
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """The cluster as one value: its members with their readings, and what a plan may assume about it."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

@@ -1,6 +1,6 @@
 """Drift: what causes it, how it travels, and what follows from each cause."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

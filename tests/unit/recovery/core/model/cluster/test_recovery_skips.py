@@ -1,6 +1,6 @@
 """Which skip traces are drift, and what the first publication after a restore keeps."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

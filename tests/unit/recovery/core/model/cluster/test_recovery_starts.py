@@ -1,6 +1,6 @@
 """The evidence that a MariaDB server will start read-only."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """The rules about agents: what a failover asks of them, what it may claim afterwards, ports, and virtual IPs."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

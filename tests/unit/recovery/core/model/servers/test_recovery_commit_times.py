@@ -1,7 +1,7 @@
 """The position of a replica without GTIDs in another server's binary log, and each reason to refuse one."""
 
 from collections.abc import Iterable
-from dataclasses import replace
+from copy import replace
 from itertools import chain, count
 from typing import Any
 

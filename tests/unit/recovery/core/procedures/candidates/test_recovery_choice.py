@@ -1,7 +1,7 @@
 """Who comes first of equals, what becomes of vetoes, and what is fetched from whom so that nothing is lost."""
 
 import itertools
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -1,6 +1,6 @@
 """What cancels a promotion, and what a policy may not say."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -1,6 +1,7 @@
 """A change is carried through lane by lane, undone where it fails, and goes on with the next leader at any boundary."""
 
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 
 import pytest
 from primacy.recovery.v1 import recovery_pb2

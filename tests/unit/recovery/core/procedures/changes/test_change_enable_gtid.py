@@ -1,6 +1,6 @@
 """The plan that switches a cluster to GTIDs: its order, how it continues, and its refusals."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from itertools import groupby
 from typing import Any

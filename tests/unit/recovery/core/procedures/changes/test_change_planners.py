@@ -1,6 +1,6 @@
 """Every other change: its statements, or why it is refused."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

@@ -1,6 +1,6 @@
 """Which binary logs a purge deletes: on request, and by the policy."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

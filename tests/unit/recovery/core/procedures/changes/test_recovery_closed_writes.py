@@ -1,6 +1,6 @@
 """Which requests close or open the writes of a cluster, and that nothing else enables them."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

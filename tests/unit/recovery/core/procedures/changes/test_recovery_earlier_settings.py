@@ -1,6 +1,6 @@
 """The variables that strict durability sets, and what an undo gives back."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState

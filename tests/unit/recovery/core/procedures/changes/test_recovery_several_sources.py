@@ -1,6 +1,6 @@
 """Replicas with several sources: what counts of what they have, and when they are promoted."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

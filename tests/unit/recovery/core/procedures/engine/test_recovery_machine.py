@@ -1,6 +1,6 @@
 """The life of a recovery on values: its order, its failures, and that any leader can take it over at any point."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any, Final
 

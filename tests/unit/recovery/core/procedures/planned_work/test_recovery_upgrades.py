@@ -1,6 +1,6 @@
 """When an authentication plugin that only the primary has stops planned work."""
 
-from dataclasses import replace
+from copy import replace
 from types import SimpleNamespace
 from typing import cast
 

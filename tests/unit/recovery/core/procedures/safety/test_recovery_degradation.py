@@ -1,7 +1,7 @@
 """For how long commits wait for a replica, and when they wait for it again."""
 
 import errno
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

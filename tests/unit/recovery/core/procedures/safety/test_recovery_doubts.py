@@ -1,6 +1,6 @@
 """Where GTIDs do not show all that a promotion has lost, no comparison of GTIDs makes the loss known."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

@@ -1,6 +1,6 @@
 """What a former primary has alone, and whether a client may miss it."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

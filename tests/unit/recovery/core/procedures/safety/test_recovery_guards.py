@@ -1,6 +1,6 @@
 """The two guards, clause by clause; `make mutants` checks that no clause can be broken without a failure here."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

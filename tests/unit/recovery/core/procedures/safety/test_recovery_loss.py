@@ -1,6 +1,6 @@
 """What a failover says about lost transactions: proven, bounded, or unknown, and never more than is known."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any
 

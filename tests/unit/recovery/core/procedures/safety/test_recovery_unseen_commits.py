@@ -1,6 +1,6 @@
 """A failover claims no proof if a shutdown, or a binary log that is off, may have let commits pass unseen."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 import pytest

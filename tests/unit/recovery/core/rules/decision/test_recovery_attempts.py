@@ -1,6 +1,6 @@
 """What came to nothing is kept, and lists of recoveries have what they were asked for."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any, Final
 

@@ -1,6 +1,6 @@
 """What operators may declare about a cluster, and when the block after a promotion ends early."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import datetime, timedelta
 from typing import Any
 

@@ -1,6 +1,6 @@
 """Which server a finding or a request may treat as the primary of its cluster."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

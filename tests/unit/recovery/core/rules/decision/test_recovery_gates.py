@@ -1,7 +1,7 @@
 """What stands between a finding and an automatic recovery, in which order, and what it says."""
 
 import re
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 from typing import Any, Final
 

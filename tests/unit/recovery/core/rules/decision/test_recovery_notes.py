@@ -1,6 +1,6 @@
 """What the record keeps of a procedure that has not reached its end."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

@@ -1,6 +1,6 @@
 """Clusters without a primary in the directory are never silently so."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import timedelta
 
 from services.recovery.core.rules.decision.directory import (

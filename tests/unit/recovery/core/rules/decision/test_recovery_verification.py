@@ -1,6 +1,6 @@
 """When a verification begins or starts again, and what its result does to drift."""
 
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
