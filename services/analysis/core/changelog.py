@@ -23,7 +23,7 @@ RECENT: Final = timedelta(hours=1)
 """Period in which the changes of one instance are counted; several changes mean that it flaps."""
 COUNTED: Final = 50
 """Upper limit of that count."""
-_NEVER: Final = object()
+_NEVER: Final = sentinel("_NEVER")
 
 
 @dataclass(frozen=True, slots=True)

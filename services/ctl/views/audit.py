@@ -3,7 +3,6 @@
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from types import MappingProxyType
 from typing import Any, Final
 
 from primacy.consensus.v1 import audit_pb2 as pb
@@ -21,9 +20,7 @@ _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 """The ID of a key or of a token. Its first digits are shown, as in the lists of `primacy access`."""
 
 
-def audit_lines(
-    records: Sequence[pb.AuditRecord], cluster_names: Mapping[str, str] = MappingProxyType({})
-) -> list[Line]:
+def audit_lines(records: Sequence[pb.AuditRecord], cluster_names: Mapping[str, str] = frozendict()) -> list[Line]:
     """Return one line for each call; `cluster_names` replace the UUIDs of clusters."""
     return columns([_cells(record, cluster_names) for record in records])
 

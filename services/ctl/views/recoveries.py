@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from types import MappingProxyType
 from typing import Final
 
 from primacy.recovery.v1 import recovery_pb2 as pb
@@ -52,9 +51,7 @@ _NEVER_FLAPPING: Final = frozenset(
 """Kinds that do not begin a failover cooldown."""
 
 
-def recoveries_lines(
-    recoveries: Sequence[pb.Recovery], cluster_names: Mapping[str, str] = MappingProxyType({})
-) -> list[Line]:
+def recoveries_lines(recoveries: Sequence[pb.Recovery], cluster_names: Mapping[str, str] = frozendict()) -> list[Line]:
     """Return two lines per recovery, in the order given: what happened, then its times, loss, cluster and id."""
     lines: list[Line] = []
     for recovery in recoveries:

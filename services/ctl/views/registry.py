@@ -1,7 +1,6 @@
 """Views of the items of the registry, and of the effective policy."""
 
 from collections.abc import Callable, Mapping, Sequence
-from types import MappingProxyType
 from typing import Any, Final
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -43,7 +42,7 @@ DEFAULT_DURABILITY_LINES: Final = (
 SCOPED_KINDS: Final = ("Downtime", "Policy")
 
 
-def item_lines(kind: str, items: Sequence[Any], cluster_names: Mapping[str, str] = MappingProxyType({})) -> list[Line]:
+def item_lines(kind: str, items: Sequence[Any], cluster_names: Mapping[str, str] = frozendict()) -> list[Line]:
     """Return one line per item; `kind` is the name of its message, such as `Downtime`. Names are by UUID."""
     cells, nothing = _KINDS[kind]
     rows = [(*cells(item), item.written.owner, dim(item.written.reason or "-")) for item in items]

@@ -14,7 +14,6 @@ from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequenc
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import islice
-from types import MappingProxyType
 from typing import Final, NoReturn
 
 from primacy.analysis.v1.analysis_pb2 import Condition
@@ -88,7 +87,7 @@ class HealthMonitor:
         app: RecoveryApp,
         view: Callable[[], GroupView],
         now: Callable[[], datetime] = utc_now,
-        hook_failures: Mapping[str, str] = MappingProxyType({}),
+        hook_failures: Mapping[str, str] = frozendict(),
         recorder: Recorder | None = None,
     ) -> None:
         """Create the monitor. `hook_failures` is `RebuildHookChecks.failures`."""

@@ -15,13 +15,12 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
 from datetime import UTC, datetime
 from threading import Barrier
-from types import MappingProxyType
 from typing import Final, Self, TextIO
 
 from services.shared.wording import escape_controls, without_url_secrets
 
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
-_common: Final[ContextVar[Mapping[str, str]]] = ContextVar("common_log_fields", default=MappingProxyType({}))
+_common: Final[ContextVar[Mapping[str, str]]] = ContextVar("common_log_fields", default=frozendict())
 
 
 def log_with(**fields: str) -> None:

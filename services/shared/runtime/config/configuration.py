@@ -13,7 +13,7 @@ from services.shared.runtime.config.sources import SHARED_TABLES, TABLES, Config
 
 _INNER_PATH: Final = re.compile(r"([\w.\[\]]+): ")
 _PROBLEMS: Final = {"tuple_type": 'is not a list, such as ["a", "b"]', "extra_forbidden": "unknown key"}
-_INTERNAL: Final = object()
+_INTERNAL: Final = sentinel("_INTERNAL")
 
 T = TypeVar("T")
 

@@ -80,7 +80,7 @@ class AuditOutput:
         """Start the thread that writes to a file, or to a syslog as described at `SYSLOG`."""
         self._target = target
         self._format = JsonFormatter(service, node).format
-        self._waiting: queue.Queue[str | None] = queue.Queue(_MAX_WAITING)
+        self._waiting: queue.Queue[str] = queue.Queue(_MAX_WAITING)
         self._lost = 0
         self._thread = threading.Thread(target=self._run, name="audit", daemon=True)
         self._thread.start()
@@ -92,17 +92,20 @@ class AuditOutput:
             self._waiting.put_nowait(line)
         except queue.Full:
             self._lose("it does not keep up")
+        except queue.ShutDown:
+            self._lose("it is closed")
 
     def close(self) -> None:
         """Write the queued records, for at most two seconds."""
-        try:
-            self._waiting.put(None, timeout=_LAST_S)
-        except queue.Full:
-            return
+        self._waiting.shutdown()
         self._thread.join(_LAST_S)
 
     def _run(self) -> None:
-        while (line := self._waiting.get()) is not None:
+        while True:
+            try:
+                line = self._waiting.get()
+            except queue.ShutDown:
+                return
             try:
                 if self._target.partition(":")[0] == SYSLOG:
                     _send_to_syslog(self._target, line)

@@ -9,7 +9,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from copy import replace
 from dataclasses import dataclass
 from datetime import timedelta
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from services.recovery.core.model.cluster.classify import State
@@ -103,7 +102,7 @@ class Choice:
 
 
 def choose_candidate(
-    replica_set: ReplicaSet, excluded: Mapping[InstanceKey, str] = MappingProxyType({}), *, is_requested: bool = False
+    replica_set: ReplicaSet, excluded: Mapping[InstanceKey, str] = frozendict(), *, is_requested: bool = False
 ) -> Choice:
     """Return the choice among the replicas of a primary.
 

@@ -7,7 +7,6 @@ reattached.
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
 from copy import replace
-from types import MappingProxyType
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
@@ -259,7 +258,7 @@ def _plan_bulk_move(
     replicas: Sequence[Instance],
     target: InstanceKey,
     source: InstanceKey,
-    excluded: Mapping[InstanceKey, str] = MappingProxyType({}),
+    excluded: Mapping[InstanceKey, str] = frozendict(),
 ) -> ChangePlan:
     """Plan one lane for each replica. A replica that cannot be moved is left out, and does not affect the others."""
     target_server = context.get_responding(target)
