@@ -122,7 +122,7 @@ class KeyPins(Protocol):
 class _RefusedKey(NamedTuple):
     """A login that was broken off, with the pin and the certificate of that time; `end_s` is monotonic."""
 
-    error: KeyRefused
+    error: MysqlError
     pin: str
     certificate: str
     end_s: float
