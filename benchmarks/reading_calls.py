@@ -53,6 +53,7 @@ _OPTIONS_OF_CHANGES: Final = {"--plan", "--reason", "--request-id", "--wait-time
 _NOT_TIMED: Final = (
     *("verify", "up", "discover", "server errant export", "cluster drill set", "cluster drill unset", "router forget"),
     *("node config import", "node dns clear", "node notify test", "node backup", "node restore-keys"),
+    "node support-bundle",
     *("node force-new-group", "access invite", "access accounts create", "access accounts set-password"),
     *(f"access authority {name}" for name in ("create", "sign-node", "sign-agent", "sign-user")),
     "node watch",  # It does not end; `WatchLeader` is timed.

@@ -204,8 +204,8 @@ _FORMER: Final = (
     Mutant(
         "port-opens-at-read-only",
         "services.recovery.core.model.servers.agents:choose_port_rule",
-        " and not server.admits_writes",
-        "",
+        "not server.is_fenced",
+        "not server.is_read_only",
         Family.RETURN_OF_PRIMARY,
         lambda scenario: (
             _has(scenario, Action.KILL, Action.KILL_AHEAD)

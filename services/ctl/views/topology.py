@@ -43,11 +43,15 @@ lazy from services.shared.topology.snapshot import Cluster, TopologySnapshot
 _SHOWN_BY_TREE: Final = (Role.PRIMARY, Role.REPLICA)
 
 
+type _Instance = Instance
+"""A dataclass evaluates its annotations, and with them a lazy import; it does not evaluate an alias."""
+
+
 @dataclass(frozen=True, slots=True)
 class Branch:
     """An instance and its replicas; `parent` is the source below which it is shown, None at the top."""
 
-    instance: Instance
+    instance: _Instance
     parent: InstanceKey | None
     replicas: tuple[Branch, ...]
 

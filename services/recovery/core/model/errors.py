@@ -101,7 +101,7 @@ class IncidentUnknown(DomainError):
     incident_id: str
 
     def __str__(self) -> str:
-        return f"there is no incident {self.incident_id}; `primacy history` lists them"
+        return f"there is no incident {self.incident_id}"
 
 
 @dataclass

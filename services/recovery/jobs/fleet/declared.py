@@ -58,13 +58,17 @@ def digest(value: object) -> str:
     return hashlib.blake2b(repr(value).encode(), digest_size=6).hexdigest()
 
 
+type _Records = Mapping[str, ClusterRecord]
+"""A dataclass evaluates its annotations, and with them a lazy import; it does not evaluate an alias."""
+
+
 @dataclass(frozen=True)
 class DeclaredFleet:
     """The state of one moment. Nothing in it changes, so a thread can read it."""
 
     registry: Registry
     snapshot: TopologySnapshot
-    records: Mapping[str, ClusterRecord]
+    records: _Records
 
     @cached_property
     def names(self) -> dict[str, str]:

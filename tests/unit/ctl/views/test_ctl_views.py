@@ -591,7 +591,7 @@ def test_changes_are_told_with_how_long_the_finding_before_held() -> None:
         lasted=milliseconds(4200),
     )
     assert text([change_line(change)]).endswith("  p:3306  no-problem -> dead-primary  after 4.20 s")
-    assert text(history_lines({"finding_changes": []}, 10, {})) == "\nnothing is recorded that matches"
+    assert text(history_lines({"finding_changes": []}, 10, 3, {})) == "\nnothing is recorded that matches"
 
 
 def test_a_finding_has_its_code_and_its_marks() -> None:
