@@ -125,11 +125,13 @@ class Scene:
         (listed,) = [incident for incident in await self.incidents() if incident.cluster_id]
         incident, report = await self.timeline(listed.incident_id), await self.report()
         resolution = await self.await_page("success", incident.incident_id)
-        assert incident.effect == pb.Incident.EFFECT_WRITES_STOP
+        # The primary continues alone as soon as its replicas have ended.
+        stops_writes = outage is not replicas_die
+        assert incident.effect == (pb.Incident.EFFECT_WRITES_STOP if stops_writes else pb.Incident.EFFECT_ONE_COPY)
         paged = re.search(r"resolved: no writes for ([0-9.]+) s", resolution["title"])
-        assert paged, resolution
+        assert bool(paged) is stops_writes, resolution
         figures = {
-            "page": float(paged[1]),
+            "page": float(paged[1]) if paged else 0,
             "console": listed.without_writes.ToMilliseconds() / 1000,
             "report": report.without_writes.ToMilliseconds() / 1000,
         }
