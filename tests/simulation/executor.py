@@ -139,7 +139,9 @@ class _ModelAdapter:
     def commits_backwards(self, key: InstanceKey, go_on: Callable[[], None]) -> Generator[Commit]:
         raise NotImplementedError("the model has no replication without GTIDs")
 
-    def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None], rewound: str) -> Export:
+    def export(
+        self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None], rewound: str, *, is_comparable: bool
+    ) -> Export:
         return Export(key, primary)
 
     def first_committed(self, key: InstanceKey, tail: bytes) -> str:

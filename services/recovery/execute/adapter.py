@@ -97,7 +97,9 @@ class Adapter(Protocol):
             go_on: Called between requests; it may raise an exception to end the reading.
         """
 
-    def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None], rewound: str) -> Export:
+    def export(
+        self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None], rewound: str, *, is_comparable: bool
+    ) -> Export:
         """Write the errant transactions of a server to files, or raise `ExportFailed`; `show` gets the progress."""
 
     def first_committed(self, key: InstanceKey, tail: bytes) -> str:

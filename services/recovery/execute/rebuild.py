@@ -177,7 +177,13 @@ def export(work: Work[ExportCommand]) -> StepResult:
         work.session.progress = progress
 
     try:
-        result = work.adapter.export(work.instance.key, work.command.successor, show, work.command.rewound)
+        result = work.adapter.export(
+            work.instance.key,
+            work.command.successor,
+            show,
+            work.command.rewound,
+            is_comparable=work.command.is_comparable,
+        )
     except ExportFailed as error:
         return work.failed(f"{error}; its data is kept")
     outcome = f"{result} (on {work.command.recovery.node})" if result.path else str(result)

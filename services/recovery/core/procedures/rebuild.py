@@ -130,10 +130,11 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     if is_limited and not is_unacknowledged_surplus(exported_errant, run.cluster.record_at(run.recovery.failed)):
         raise Abort("it has further errant transactions, which clients may have seen committed")
     if run.subject.cluster_id == run.successor.cluster_id:  # Any other server was checked to be blank.
-        step, record = Step(0, StepKind.EXPORT, run.recovery.failed), run.cluster.record_at(run.recovery.failed)
-        yield from execute_or_abort(
-            ExportCommand(step, rewound=get_rewound_gtids(record), rewind_id=record.rewind_id) if record else step
-        )
+        is_comparable = run.cluster.is_comparable(run.subject) and run.cluster.is_comparable(run.successor)
+        export = ExportCommand(Step(0, StepKind.EXPORT, run.recovery.failed), is_comparable=is_comparable)
+        if record := run.cluster.record_at(run.recovery.failed):
+            export = replace(export, rewound=get_rewound_gtids(record), rewind_id=record.rewind_id)
+        yield from execute_or_abort(export)
 
     for step in (step for step in preparations if step.kind is StepKind.CONFIGURE):
         yield from execute_or_abort(step)

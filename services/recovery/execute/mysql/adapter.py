@@ -196,9 +196,17 @@ class MysqlAdapter:
     def _export_connection(self) -> ConnectionSettings:
         return replace(self._settings.connection, connect_timeout=self._settings.limits.replica)
 
-    def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None], rewound: str) -> Export:
+    def export(
+        self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None], rewound: str, *, is_comparable: bool
+    ) -> Export:
         return export_to_directory(
-            key, primary, self._export_connection, self._settings.export_dir, show, rewound=rewound
+            key,
+            primary,
+            self._export_connection,
+            self._settings.export_dir,
+            show,
+            rewound=rewound,
+            is_comparable=is_comparable,
         )
 
     def first_committed(self, key: InstanceKey, tail: bytes) -> str:

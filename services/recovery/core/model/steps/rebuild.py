@@ -56,7 +56,11 @@ class PrepareCommand(ChannelCommand):
 
 @dataclass(frozen=True, kw_only=True)
 class ExportCommand(DataCommand):
-    """Write a server's errant transactions to files. `rewound` and `rewind_id` come from its member record."""
+    """Write a server's errant transactions to files. `rewound` and `rewind_id` come from its member record.
+
+    Attributes:
+        is_comparable: False if the server or the primary may have reused GTIDs, so that the export must find those.
+    """
 
     kind = StepKind.EXPORT
     handler = "handlers.export"
@@ -64,6 +68,7 @@ class ExportCommand(DataCommand):
 
     rewound: str = ""
     rewind_id: str = ""
+    is_comparable: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

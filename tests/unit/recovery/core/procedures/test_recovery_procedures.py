@@ -30,6 +30,7 @@ from services.recovery.core.procedures.planning import plan_recovery
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
 from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import MariadbGtidState
@@ -54,6 +55,7 @@ from tests.support.recovery.topologies import (
     record_of,
     replica,
     snapshot,
+    with_facts,
 )
 
 
@@ -188,6 +190,16 @@ def test_rebuild_for_unacknowledged_transactions_keeps_a_server_that_has_others(
     )
     assert "clients may have seen" in ended.error
     assert ended.last_step(StepKind.COPY) is None
+
+
+@pytest.mark.parametrize("drift", [(), (Drift(Cause.REUSED_GTIDS),)])
+def test_export_of_a_rebuild_looks_for_reused_gtids_if_the_server_may_have_any(drift) -> None:
+    former, commands = primary(reading=READ), []
+    record = with_facts(record_of(PROMOTED, former), former, drift=drift)
+    recovery, fleet = recovery_of(RecoveryKind.REBUILD, successor=key("a")), fleet_of(former, PROMOTED)
+    machine = RecoveryMachine(recovery, cluster=cluster_of(record=record))
+    drive(machine, machine.start(fleet.snapshot(), NOW), Journal(recovery), fleet, before=commands.append)
+    assert [command.is_comparable for command in commands if command.step.kind is StepKind.EXPORT] == [not drift]
 
 
 def test_every_procedure_has_a_scenario() -> None:
