@@ -12,6 +12,7 @@ from services.discovery.core.scheduling.schedule import SLOW_PROBE_S, NoSlot, Pr
 from services.discovery.ports import Clock, Prober
 from services.discovery.settings import DiscoverySettings
 from services.shared.registry.policy import MIN_LENIENT_TIMEOUT
+from services.shared.topology.channel import OFFLINE_MODE
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 
@@ -59,7 +60,7 @@ class ProbeCalls:
         self._full_ns: dict[InstanceKey, int] = {}  # When the last full probe of each server started.
         self._expired_ns: dict[InstanceKey, int] = {}  # A full probe that started earlier does not count.
         self._sources: dict[InstanceKey, tuple[InstanceKey, ...]] = {}  # As the last probe found them.
-        self._refused: set[InstanceKey] = set()  # Replicas whose source cannot send what they need.
+        self._refused: set[InstanceKey] = set()  # Replicas whose source does not send what they need.
 
     def routine_depth(self, key: InstanceKey, now_ns: int) -> ProbeDepth:
         """Return how much the next routine probe of a server has to read."""
@@ -97,10 +98,14 @@ class ProbeCalls:
         elif sources not in ((), self._sources.get(key)):  # Only a full probe reads the settings of a channel.
             self._full_ns.pop(key, None)
         self._sources[key] = sources
-        refusing = [channel.source for channel in outcome.channels if channel.source_lacks_binlogs]
+        refusing = [
+            channel.source
+            for channel in outcome.channels
+            if channel.source_lacks_binlogs or channel.io_errno == OFFLINE_MODE
+        ]
         if not refusing:
             self._refused.discard(key)
-        elif key not in self._refused:  # Only a full probe shows which logs a source has purged.
+        elif key not in self._refused:  # Only a full probe shows the purged logs of a source, or its offline mode.
             self._refused.add(key)
             for source in refusing:
                 self.expire_settings(source)

@@ -30,6 +30,8 @@ NO_PUBLIC_KEY: Final = 2061
 """The source requires a password, but the channel has neither TLS nor a key to encrypt it."""
 TLS_REQUIRED: Final = 3159
 """The server has `require_secure_transport`, and the client has not used TLS."""
+OFFLINE_MODE: Final = 3032
+"""The server is in `offline_mode`, and the account is no administrator."""
 UNKNOWN_HOST_ERROR: Final = 2005
 """The error of an IO thread that cannot resolve the name of its source."""
 TOO_MANY_CONNECTIONS: Final = frozenset({1040, 1203, 1226})

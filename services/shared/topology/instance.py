@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec import field
 
-from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ReplicationFilters
+from services.shared.topology.channel import OFFLINE_MODE, BinlogPosition, ReplicationChannel, ReplicationFilters
 from services.shared.topology.drift import Drift
 from services.shared.topology.gtid import UNKNOWN_GTIDS, GtidSet
 from services.shared.topology.key import InstanceKey, endpoint_in, is_address, is_endpoint
@@ -43,7 +43,6 @@ SEARCHING_LOG: Final = "-searching"
 UNCHECKED_RESTART: Final = "-unchecked"
 """Ends the `skip_trace` of a restarted MariaDB replica whose binary log neither shows a skip nor rules one out."""
 _NO_FILTERS: Final = ReplicationFilters()
-_ER_SERVER_OFFLINE_MODE: Final = 3032
 
 
 class PromotionRule(enum.Enum):
@@ -379,7 +378,7 @@ class Instance(Value, frozen=True):
         """Whether it is in `offline_mode`. That refuses the probe too, unless its account is an administrator."""
         if self.responds:
             return self.settings is not None and bool(self.settings.offline_mode)
-        return self.reading.error_number == _ER_SERVER_OFFLINE_MODE
+        return self.reading.error_number == OFFLINE_MODE
 
     @property
     def is_partly_fenced(self) -> bool:

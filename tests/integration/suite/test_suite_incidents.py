@@ -175,7 +175,21 @@ async def offline_mode(scene: Scene) -> None:
 
 async def offline_mode_that_admits_the_probe(scene: Scene) -> None:
     primary, reader = scene.primary, scene.fleet.credentials.reader.user
-    await primary.execute(f"GRANT CONNECTION_ADMIN ON *.* TO {reader}", "SET GLOBAL offline_mode = ON")
+
+    async def list_idle_readers() -> set[int]:
+        sessions = await primary.query("SHOW PROCESSLIST")
+        return {session["Id"] for session in sessions if (session["User"], session["Command"]) == (reader, "Sleep")}
+
+    async def has_reconnected() -> bool:
+        return bool(await list_idle_readers() - unprivileged)
+
+    # Only a new session has the privilege, and so outlasts the switch.
+    await primary.execute(f"GRANT CONNECTION_ADMIN ON *.* TO {reader}")
+    unprivileged = await eventually(list_idle_readers, within=30)
+    await primary.execute(*(f"KILL {session_id}" for session_id in unprivileged))
+    await eventually(has_reconnected, within=30)
+    await scene.suite.caught_up()
+    await primary.execute("SET GLOBAL offline_mode = ON")
     await scene.follow_advice("offline mode", f"server read-only {primary.endpoint} off")
     await primary.execute(f"REVOKE CONNECTION_ADMIN ON *.* FROM {reader}")
 

@@ -161,3 +161,18 @@ def test_new_channel_is_read_fully_even_if_it_has_the_source_of_an_earlier_one()
     assert calls.routine_depth(key("a"), S) is ProbeDepth.ROUTINE
     calls.note(replace(result(instance("a", "p")), depth=ProbeDepth.ROUTINE))
     assert calls.routine_depth(key("a"), S) is ProbeDepth.FULL
+
+
+def test_source_is_read_fully_once_if_it_refuses_a_replica_for_its_offline_mode() -> None:
+    calls = ProbeCalls(DiscoverySettings(), StoppedClock(), *(lambda _: None,) * 3)
+    replica = instance("a", "p")
+    refused = replace(replica, channels=(replace(replica.channels[0], io_errno=3032),))
+    for server, expected in [(replica, ProbeDepth.ROUTINE), (refused, ProbeDepth.FULL), (refused, ProbeDepth.ROUTINE)]:
+        calls.note(replace(result(instance("p"), at_s=1), depth=ProbeDepth.FULL))
+        calls.note(replace(result(server), depth=ProbeDepth.ROUTINE))
+        assert calls.routine_depth(key("p"), S) is expected
+
+
+class StoppedClock:
+    def boottime_ns(self) -> int:
+        return 0
