@@ -28,6 +28,7 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.model.steps.repoint import list_replicas_with_hung_lookup
+from services.recovery.core.procedures.outage import estimate_failure_time
 from services.recovery.core.procedures.rebuild import uses_clone_plugin
 from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
 from services.recovery.core.rules.advice.rejoin import needs_account
@@ -431,7 +432,8 @@ def _find_outage_start(health: pb.ClusterHealth, facts: ClusterFacts) -> datetim
         finding = facts.cluster.findings.get(primary.key)
         alive_time = (finding.last_contact_time if finding else None) or primary.reading.last_seen_time
         times.append(alive_time if primary.reading.has_failed else None)
-        times.append(primary.commit_wait.begin_time if primary.commit_wait else None)
+        if primary.commit_wait:
+            times += primary.commit_wait.begin_time, estimate_failure_time(primary, finding, facts.cluster.snapshot)
     start, promotion = min(filter(None, times)), facts.promotion
     # Writes have not worked since the last promotion, so this is still the outage that preceded it.
     if promotion and promotion.outage_open and promotion.end_time and start < promotion.end_time + PENDING_FOR:
