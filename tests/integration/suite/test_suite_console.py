@@ -109,7 +109,7 @@ async def test_console_discovers_checks_verifies_and_drains_a_cluster(lab: Lab, 
         assert refused.code == 1, refused
 
         await page.get_by_role("link", name="Preflight").click()
-        await expect(page.get_by_label("Failed checks")).to_contain_text("sync_binlog")
+        await expect(page.get_by_label("Failed checks")).to_contain_text("relay_log_recovery = OFF")
 
         await page.get_by_role("link", name="Audit").click()
         await expect(page.locator("tbody tr").first).to_contain_text(re.compile("Dry run: start switchover.* refused"))
