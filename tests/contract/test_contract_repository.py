@@ -44,7 +44,7 @@ OWN_DATABASE = (
 )
 
 # What people are told to run; it is pure.
-ADVICE = ("services/analysis/core/checks/",)
+ADVICE = ("services/analysis/core/checks/", "services/shared/advice/")
 
 
 def tracked(*patterns: str) -> list[str]:

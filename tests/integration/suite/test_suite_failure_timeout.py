@@ -124,6 +124,7 @@ async def test_outage_includes_the_wait_for_a_stalled_replica(
     async with Suite(fleet, tmp_path, nodes=1, default_timers=True) as suite:
         await suite.settled(fleet)
         await await_protection(suite)  # Until then, no failover can be proven lossless.
+        await suite.set_policy(degrade_after=timedelta(seconds=30))  # The default ends the wait after about 2 s.
         with Writer([primary], answer_timeout_s=30) as writer:
             await eventually(lambda: writer.count > 100, within=20)
             pids = [replica.pid for replica in fleet.replicas]

@@ -188,7 +188,11 @@ async def test_switchover_without_performance_schema_closes_the_sessions_of_appl
             await operator.run("switchover shop --to {r1}")
             with pytest.raises(pymysql.OperationalError):
                 await asyncio.to_thread(idle.query, "SELECT 1")
-        assert await source_of(p) == r1.endpoint
+
+        async def follows_successor() -> bool:
+            return await source_of(p) == r1.endpoint
+
+        await eventually(follows_successor, within=10)  # A reconciliation follows, and can restart its IO thread.
 
 
 async def age_replication_password(fleet: Fleet, days: int) -> None:
