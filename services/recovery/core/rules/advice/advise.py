@@ -134,7 +134,8 @@ def _drop_vain_waits(advice: Advice, problem: Problem, server: Instance, inputs:
     The advice then is to start the primary. Once its failure is certain, the alternative is to remove the obstacle or
     to accept the loss.
     """
-    is_failing = is_primary(server, inputs) and (not server.responds or bool(server.stalled))
+    is_down = server.reading.has_failed and not server.reading.is_rejected  # Not merely unread, or refusing a login.
+    is_failing = is_primary(server, inputs) and (is_down or bool(server.stalled))
     actions = Advice(tuple(option for option in advice.options if not isinstance(option.steps[0], WaitUntil)))
     if not is_failing or actions == advice or inputs.open is not None:
         return advice
