@@ -21,7 +21,8 @@ const LABELS = {
   StartRejoin: onServer('Rejoin'),
   StartRebuild: onServer('Rebuild'),
   StartReplication: onServer('Start replication of'),
-  RestartReplication: onServer('Restart replication of'),
+  RestartReplication: ({ instance, set_password: setsPassword }) =>
+    setsPassword ? 'Set the password on all replicas' : `Restart replication of ${instance}`,
   Relocate: onServer('Move'),
   Repoint: onServer('Fetch the relay log again on'),
   Reattach: onServer('Reattach'),

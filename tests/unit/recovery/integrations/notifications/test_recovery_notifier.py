@@ -7,7 +7,10 @@ from copy import replace
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from lab.eventually import eventually
+from services.recovery.integrations.notifications.messages import digest
 from services.recovery.integrations.notifications.notifier import Notifier
 from services.recovery.integrations.notifications.targets import Notification, Severity, Target
 
@@ -87,6 +90,12 @@ async def test_many_messages_at_once_become_one() -> None:
     assert sorted(group.inbox) == [
         f"{target}: 30 events in 30 clusters. The worst: db1 has failed" for target in ("mailto", "slack")
     ]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the alert for many incidents must be closed by hand")
+def test_message_for_many_incidents_has_a_key_by_which_a_pager_can_resolve_it() -> None:
+    pages = [replace(EVENT, event=str(number), incident_id=f"inc-{number}") for number in range(30)]
+    assert digest(pages).incident_id
 
 
 async def test_what_was_sent_is_not_sent_again_by_the_next_leader() -> None:
