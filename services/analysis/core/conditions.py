@@ -161,7 +161,10 @@ def _open(view: ClusterView) -> Iterator[Gap]:
     yield from _rejected(view.writers, "commit_waits")
     for writer in view.writers:
         # A primary counts the connection of a vanished replica until TCP gives up.
-        if view.waits_strictly(writer) and not any(map(_is_receiving, view.replicas_of(writer.key))):
+        # The host of one that refuses the probe's login has not vanished.
+        replicas = view.replicas_of(writer.key)
+        is_counted = bool(writer.semi_sync.clients) and any(replica.reading.is_rejected for replica in replicas)
+        if view.waits_strictly(writer) and not is_counted and not any(map(_is_receiving, replicas)):
             text = f"commits on {writer.key} need a semi-sync replica, and none is known to be connected"
             yield Gap(writer.key, text, ACKNOWLEDGING_REPLICA, timedelta(seconds=10), is_critical=True)
         if writer.commit_wait is not None:
