@@ -105,7 +105,7 @@ def _describe_loss(incident: Incident) -> str:
         return as_sentence(incident.loss[0].upper() + incident.loss[1:])
     if not incident.HasField("end_time"):
         return "Not known before the incident is over."
-    return "None: no primary was replaced or restarted."
+    return "None is recorded. primacy measures a loss only in its own recoveries."
 
 
 def _join_entries(incident: Incident, kind: int) -> str:

@@ -17,7 +17,7 @@ def test_post_mortem_has_the_effect_the_cause_the_loss_and_what_was_done() -> No
         "",
         "- **When:** 2027-01-10 23:59:30 UTC, over after 41 s",
         "- **Cause:** db1 has offline_mode on. No failover would help.",
-        "- **Data loss:** None: no primary was replaced or restarted.",
+        "- **Data loss:** None is recorded. primacy measures a loss only in its own recoveries.",
         "- **What primacy did:** It ran no automatic recovery.",
         "- **What people did:** ann: Begin downtime: ticket 7.",
         "- **Incident:** inc-20270110-235930-3f9a",
