@@ -22,7 +22,7 @@ from lab.eventually import eventually
 from lab.sites import CLUSTER, SQL_ERRORS, Server, World
 from lab.sites.node import Api, NodeUnavailable, verdict_word
 from lab.sites.server import PORT
-from services.recovery.core.procedures.safety.unacknowledged import UNSEEN_END
+from services.recovery.core.safety.unacknowledged import UNSEEN_END
 from services.shared.runtime.config.nodes import join_host_port
 
 _LEAD_S: Final = (0.5, 3.0)

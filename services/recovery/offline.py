@@ -38,7 +38,7 @@ from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.engine.dry_run import plan
-from services.recovery.core.procedures.planning import choose_kind_if_dead
+from services.recovery.core.procedures.engine.planning import choose_kind_if_dead
 from services.recovery.messages.convert import plan_to_proto
 from services.shared.offline.offline_file import (
     POLICY,

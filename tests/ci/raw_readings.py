@@ -15,6 +15,9 @@ FLAVOR = re.compile(r"\bFlavor\.[A-Z]|\bFLAVOR_M|\.flavor$")
 """A flavor may be passed on, as to the parser of GTIDs, but not compared."""
 OTHER_LAGS = {"self", "limits", "context", "AnalysisLimits()", "standby", "peer", "status"}
 """What has a `lag` and is no channel."""
+SAFETY = "services/recovery/core/safety"
+GTID_TEXT = re.compile(r"\.(\w*gtid_set|binlog_state|replica_position)\b|\bnewest_by_server\b")
+"""The safety rules compute only with typed sets, in which unknown differs from empty."""
 
 
 def is_raw(node):
@@ -44,7 +47,10 @@ def list_violations(paths=(ROOT / "services",)):
         name = file.resolve().relative_to(ROOT)
         if not any(name.is_relative_to(home) for home in HOMES):
             source = file.read_text()
-            for number in find_raw_lines(source):
+            numbers = find_raw_lines(source)
+            if name.is_relative_to(SAFETY):
+                numbers += [number for number, line in enumerate(source.splitlines(), 1) if GTID_TEXT.search(line)]
+            for number in numbers:
                 yield f"{name}:{number}: {source.splitlines()[number - 1].strip()}"
 
 

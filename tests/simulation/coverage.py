@@ -8,8 +8,8 @@ from typing import Final
 from services.analysis.core.rules import RULES
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
-from services.recovery.core.procedures.safety.single_writer import Waiver
 from services.recovery.core.rules.decision.decision import Row
+from services.recovery.core.safety.single_writer import Waiver
 from tests.simulation.scenario import FAULTS
 
 TABLES: Final = {

@@ -14,7 +14,7 @@ from typing import Final
 
 import pytest
 
-from services.recovery.core.procedures.safety import no_avoidable_loss, single_writer
+from services.recovery.core.safety import no_avoidable_loss, single_writer
 
 BARE_PYTEST: Final = [
     "-x", "--noconftest", "--disable-plugin-autoload", "--assert=plain", "--tb=no", "-c", os.devnull,
@@ -57,7 +57,7 @@ def run_tests(module: ModuleType, tree: ast.Module) -> int:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     os.environ.pop("PYTEST_ADDOPTS", None)  # It may name options of the `conftest.py` that is not loaded.
     exec(ast.unparse(tree), vars(module))
-    os._exit(pytest.main([*BARE_PYTEST, "tests/unit/recovery/core/procedures/safety/test_recovery_guards.py"]))
+    os._exit(pytest.main([*BARE_PYTEST, "tests/unit/recovery/core/safety/test_recovery_guards.py"]))
 
 
 def main() -> int:

@@ -56,13 +56,13 @@ def _is_mariadb(scenario: Scenario) -> bool:
 _OF_THE_JUDGE: Final = (
     Mutant(
         "lossless-accepts-unknown",
-        f"{_CORE}.procedures.candidates.eligibility:check_loss",
+        f"{_CORE}.safety.loss_rule:check_loss",
         "loss.state is not LossState.PROVEN_NONE",
         "loss.state is LossState.BOUNDED",
     ),
     Mutant(
         "fence-not-required",
-        f"{_CORE}.procedures.safety.single_writer:_find_waiver_for_failed",
+        f"{_CORE}.safety.single_writer:_find_waiver_for_failed",
         "if situation.policy.fence_required:",
         "if False:",
     ),
@@ -77,37 +77,37 @@ _OF_THE_JUDGE: Final = (
 _OF_A_READER: Final = (
     Mutant(
         "required-fence-waived-for-silent-primary",
-        f"{_CORE}.procedures.safety.single_writer:_find_waiver_for_failed",
+        f"{_CORE}.safety.single_writer:_find_waiver_for_failed",
         "if situation.policy.fence_required:",
         "if situation.policy.fence_required and state not in (State.SILENT, State.UNREAD):",
     ),
     Mutant(
         "maybe-promoted-trusted-by-old-reading",
-        f"{_CORE}.procedures.safety.single_writer:_why_it_may_write",
+        f"{_CORE}.safety.single_writer:_why_it_may_write",
         "in situation.maybe_promoted:",
         "in situation.maybe_promoted and not member.read_only:",
     ),
     Mutant(
         "replica-wait-counted-from-failure-only",
-        f"{_CORE}.procedures.safety.no_avoidable_loss:why_wait_for_replicas",
+        f"{_CORE}.safety.loss_rule:why_wait_for_replicas",
         "max(failure_time, start_time(candidate) or failure_time)",
         "failure_time",
     ),
     Mutant(
         "semi-sync-quorum-off-by-one",
-        f"{_CORE}.procedures.safety.loss_bounds:bound_by_fence_or_semi_sync",
-        "unread_count >= wait_count",
-        "unread_count > wait_count",
+        f"{_CORE}.safety.loss_bounds:_why_too_few_read",
+        "unread_count < _get_wait_count(primary)",
+        "unread_count <= _get_wait_count(primary)",
     ),
     Mutant(
         "restarted-acknowledger-counts-as-read",
-        f"{_CORE}.procedures.safety.loss_bounds:_has_all_it_acknowledged",
+        f"{_CORE}.safety.loss_bounds:_has_all_it_acknowledged",
         "_has_kept_running(replica, failed, now)",
         "replica.responds",
     ),
     Mutant(
         "bounded-rule-accepts-unknown-loss",
-        f"{_CORE}.procedures.candidates.eligibility:check_loss",
+        f"{_CORE}.safety.loss_rule:check_loss",
         "is LossState.UNKNOWN:",
         "is LossState.UNKNOWN and loss.gtid_set:",
     ),
@@ -171,19 +171,17 @@ _OF_A_READER: Final = (
 _OF_A_SECOND_READER: Final = (
     Mutant(
         "replica-wait-starts-too-early",
-        f"{_CORE}.procedures.safety.no_avoidable_loss:why_wait_for_replicas",
+        f"{_CORE}.safety.loss_rule:why_wait_for_replicas",
         "max(failure_time,",
         "min(failure_time,",
     ),
     Mutant(
         "restart-of-replica-ignored",
-        f"{_CORE}.procedures.safety.loss_bounds:_has_kept_running",
+        f"{_CORE}.safety.loss_bounds:_has_kept_running",
         "now - failed.reading.last_seen_time",
         "timedelta()",
     ),
-    Mutant(
-        "short-timeout-proves", f"{_CORE}.procedures.safety.loss:_why_unproven", "timeout < NO_FALLBACK", "not timeout"
-    ),
+    Mutant("short-timeout-proves", f"{_CORE}.safety.loss:_why_unproven", "timeout < NO_FALLBACK", "not timeout"),
     Mutant(
         "failed-attempt-counts-as-flapping",
         f"{_CORE}.model.recovery:Recovery.starts_cooldown",

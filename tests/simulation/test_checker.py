@@ -135,7 +135,7 @@ def test_a_loss_that_names_only_transactions_of_the_successor_is_false(flavor: F
             lambda: cluster.published is not primary and not fleet.checker.open_recoveries, 60
         )
 
-    function = "services.recovery.core.procedures.safety.loss:_compute_loss"
+    function = "services.recovery.core.safety.loss:_compute_loss"
     with Mutant(
         "all-is-lost", function, "    doubt = _why", "    lost_gtids = successor_gtids\n    doubt = _why"
     ).applied():

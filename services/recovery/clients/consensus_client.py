@@ -23,9 +23,9 @@ from services.recovery.core.model.recovery import InterruptedStep, JournalRecord
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.engine.lease import LeaseState
-from services.recovery.core.procedures.safety.closed_writes import get_requested_closure, opens_writes
-from services.recovery.core.procedures.switchover import get_client_wait
+from services.recovery.core.procedures.promotion.switchover import get_client_wait
 from services.recovery.core.rules.decision.gates import parse_consensus_refusal
+from services.recovery.core.safety.closed_writes import get_requested_closure, opens_writes
 from services.recovery.messages.convert import (
     lease_from_proto,
     members_to_proto,

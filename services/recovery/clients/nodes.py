@@ -21,7 +21,7 @@ from services.recovery.clients.gateway import Haproxies
 from services.recovery.clients.node_files import expiry_times, hook_problems
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.model.hooks import HookPoint
-from services.recovery.core.procedures.forced_writes import ForcedWrites
+from services.recovery.core.procedures.repair.forced_writes import ForcedWrites
 from services.recovery.health import group, reach
 from services.recovery.health.readiness import report_other_group
 from services.recovery.ports import RouterPort

@@ -1,4 +1,4 @@
-"""Reads the backlog of a stopped replica and the free space for it; see `core/procedures/batches.py`."""
+"""Reads the backlog of a stopped replica and the free space for it; see `core/procedures/repair/batches.py`."""
 
 import asyncio
 from pathlib import PurePosixPath
@@ -13,8 +13,9 @@ from services.recovery.core.model.cluster.situation import instance_of
 from services.recovery.core.model.step import StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.preflight import BacklogCommand, DiskResult
-from services.recovery.core.procedures.batches import count_batch_files
-from services.recovery.core.procedures.safety.binary_logs import find_backlog, sum_sizes
+from services.recovery.core.procedures.changes.purge_policy import sum_sizes
+from services.recovery.core.procedures.repair.batches import count_batch_files
+from services.recovery.core.safety.binary_logs import find_backlog
 from services.shared.runtime.config.values import size_text
 
 REPORT_S: Final = 3.0

@@ -21,8 +21,8 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Fi
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.candidates.refusals import refuse_plan
 from services.recovery.core.procedures.engine.dry_run import plan
-from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.rules.advice.advise import advise_problem
 from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.core.rules.advice.rejoin import list_rejoining_servers

@@ -23,7 +23,7 @@ from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.model.steps.fence import lock_out_step
 from services.recovery.core.procedures.engine.lease import LeaseGuard
-from services.recovery.core.procedures.safety.rewind import why_no_rewind
+from services.recovery.core.safety.rewind import why_no_rewind
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

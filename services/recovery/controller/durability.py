@@ -24,18 +24,18 @@ from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.model.steps.configure import record_degradation_step
-from services.recovery.core.procedures.reconcile import (
+from services.recovery.core.procedures.durability.default import list_needed_tasks, with_default_on_trial
+from services.recovery.core.procedures.durability.degradation import find_replicas_in_service
+from services.recovery.core.procedures.durability.reconcile import (
     must_reconcile_before_copy,
     must_reconcile_in_maintenance,
     plan_reconcile,
 )
-from services.recovery.core.procedures.safety.default_durability import list_needed_tasks, with_default_on_trial
-from services.recovery.core.procedures.safety.degradation import find_replicas_in_service, why_interrupted
-from services.recovery.core.procedures.safety.durability import (
-    build_durability_state,
+from services.recovery.core.procedures.durability.stored_state import build_durability_state, is_provisional
+from services.recovery.core.safety.in_sync import (
     find_absent_acknowledgers,
     has_restarted_or_changed_role,
-    is_provisional,
+    why_interrupted,
 )
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.durability import are_commits_waiting, why_not_in_force

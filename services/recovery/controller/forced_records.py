@@ -1,4 +1,4 @@
-"""Lets the leader record the writes that an operator has forced without it; see `procedures/forced_writes.py`."""
+"""Lets the leader record the writes that an operator has forced without it; see `procedures/repair/forced_writes.py`."""
 
 from copy import replace
 from datetime import datetime, timedelta
@@ -12,7 +12,7 @@ from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.model.steps.configure import record_degradation_step
-from services.recovery.core.procedures.forced_writes import ForcedWrites, note_forced_rival
+from services.recovery.core.procedures.repair.forced_writes import ForcedWrites, note_forced_rival
 from services.recovery.core.rules.decision.decision import Action, Decision, Row
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

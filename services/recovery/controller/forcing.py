@@ -1,4 +1,4 @@
-"""Carries out an operator's order to force writes, on a node without a leader; see `procedures/forced_writes.py`.
+"""Carries out an operator's order to force writes, on a node without a leader; see `procedures/repair/forced_writes.py`.
 
 This is the only change of a server without the leader lease. The order is on disk before the first statement, and
 applies until a leader has recorded it: also after a restart of this node, or of the primary.
@@ -23,7 +23,7 @@ from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, Step
 from services.recovery.core.model.steps.catalogue import as_command
 from services.recovery.core.procedures.engine.lease import LeaseGuard, LeaseState
-from services.recovery.core.procedures.forced_writes import ForcedWrites, plan_forced_writes, why_not_forced
+from services.recovery.core.procedures.repair.forced_writes import ForcedWrites, plan_forced_writes, why_not_forced
 from services.shared.registry.items import moment
 from services.shared.runtime.clock import boottime_ns, until_tick_s, utc_now
 from services.shared.runtime.private_files import replace_file

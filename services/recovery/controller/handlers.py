@@ -31,9 +31,9 @@ from services.recovery.core.model.steps.rebuild import (
     ExportResult,
     build_skipped_copy_result,
 )
+from services.recovery.core.procedures.durability.earlier_settings import build_state_with_earlier
+from services.recovery.core.procedures.durability.stored_state import build_state_before_step
 from services.recovery.core.procedures.engine.lease import LeaseGuard
-from services.recovery.core.procedures.safety.durability import build_state_before_step
-from services.recovery.core.procedures.safety.earlier_settings import build_state_with_earlier
 from services.recovery.core.rules.decision.notes import build_publication_notes
 from services.recovery.ports import CallHook
 from services.shared.registry.items import author

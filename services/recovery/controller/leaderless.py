@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from services.recovery.core.procedures.forced_writes import ForcedWrites
+from services.recovery.core.procedures.repair.forced_writes import ForcedWrites
 
 
 @dataclass(slots=True)

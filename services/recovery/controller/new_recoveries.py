@@ -12,8 +12,8 @@ from services.recovery.core.model.plan import Loss
 from services.recovery.core.model.recovery import AUTOMATIC, NO_OPTIONS, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.procedures.outage import estimate_failure_time
-from services.recovery.core.procedures.planning import with_target
+from services.recovery.core.procedures.engine.planning import with_target
+from services.recovery.core.procedures.promotion.outage import estimate_failure_time
 from services.recovery.core.rules.decision.decision import Action, Row
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid

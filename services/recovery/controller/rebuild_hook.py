@@ -13,7 +13,7 @@ from services.recovery.core.model.hooks import Hook, HookCall, HookFacts, HookPo
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.rebuild import uses_clone_plugin
+from services.recovery.core.procedures.repair.rebuild import uses_clone_plugin
 from services.shared.runtime.clock import monotonic_s, until_tick_s
 from services.shared.topology.instance import responding
 from services.shared.topology.key import InstanceKey

@@ -31,7 +31,7 @@ from services.recovery.core.model.servers.record import ClusterRecord, MemberRec
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.engine.lease import LeaseGuard
 from services.recovery.core.procedures.engine.machine import Actions, RecoveryMachine
-from services.recovery.core.procedures.promotion import enable_wait_before_publication
+from services.recovery.core.procedures.promotion.completion import enable_wait_before_publication
 from services.recovery.core.rules.decision.registry_gates import describe_policy
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.items import Registry

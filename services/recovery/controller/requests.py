@@ -65,23 +65,23 @@ from services.recovery.core.model.recovery import (
 from services.recovery.core.model.servers.inventory import describe_restart_risk, why_not_cloned
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.candidates.refusals import refuse_plan
 from services.recovery.core.procedures.changes.context import ChangeContext, group_servers_to_read
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.procedures.changes.server_changes import find_transactions_to_inject
+from services.recovery.core.procedures.durability.acknowledgers import describe_lost_acknowledgers
+from services.recovery.core.procedures.durability.reconcile import must_reconcile_before_copy
+from services.recovery.core.procedures.durability.semi_sync import list_failover_warnings, why_unattainable
 from services.recovery.core.procedures.engine.dry_run import plan, plan_in_stages
-from services.recovery.core.procedures.planning import choose_kind_if_dead
-from services.recovery.core.procedures.rebuild import needs_backup
-from services.recovery.core.procedures.reconcile import must_reconcile_before_copy
-from services.recovery.core.procedures.refusals import refuse_plan
-from services.recovery.core.procedures.safety.acknowledgers import describe_lost_acknowledgers
-from services.recovery.core.procedures.safety.durability import list_failover_warnings, why_unattainable
-from services.recovery.core.procedures.safety.loss import describe_read_only_bypass
+from services.recovery.core.procedures.engine.planning import choose_kind_if_dead
+from services.recovery.core.procedures.repair.rebuild import needs_backup
 from services.recovery.core.rules.decision.directory import (
     find_primary_to_replace,
     mark_passive_co_primary,
     why_superseded,
 )
 from services.recovery.core.rules.decision.standbys import choose_standby_successor
+from services.recovery.core.safety.loss import describe_read_only_bypass
 from services.shared.advice.login import ROUTER_FAILING
 from services.shared.mysql.privileges import Task
 from services.shared.registry.items import Scope, author

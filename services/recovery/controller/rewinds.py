@@ -12,8 +12,8 @@ from services.recovery.core.model.cluster.classify import State
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.servers.agents import TailSearch
-from services.recovery.core.procedures.safety.rewind import build_tail_search, why_no_rewind, why_tail_stays
 from services.recovery.core.rules.decision.decision import Row
+from services.recovery.core.safety.rewind import build_tail_search, why_no_rewind, why_tail_stays
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.key import InstanceKey
 

@@ -32,12 +32,12 @@ from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.model.steps.command import StepResult
-from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
-from services.recovery.core.procedures.safety.degradation import compute_stall_time
-from services.recovery.core.procedures.safety.loss_bounds import choose_previous_reading
-from services.recovery.core.procedures.safety.other_groups import OtherGroup
-from services.recovery.core.procedures.safety.shutdown import has_missed_end
+from services.recovery.core.procedures.durability.degradation import compute_stall_time
 from services.recovery.core.rules.decision.attempts import MATCH_ALL, RecoveryFilter
+from services.recovery.core.safety.actual_loss import with_actual_loss
+from services.recovery.core.safety.loss_bounds import choose_previous_reading
+from services.recovery.core.safety.other_groups import OtherGroup
+from services.recovery.core.safety.shutdown import has_missed_end
 from services.shared.group.record import Pause
 from services.shared.registry.items import DISCOVERING_POOL, Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now

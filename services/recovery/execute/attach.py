@@ -21,7 +21,7 @@ from services.recovery.core.model.servers.replicate_from import with_tls_if_offe
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.model.steps.attach import AttachCommand, ChannelCommand, attach_operations
 from services.recovery.core.model.steps.command import StepResult
-from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.safety.relay_logs import why_only_copy
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import disable_wait
 from services.recovery.execute.channels import has_reached_gtids, rejoin_remedy, thread_errors

@@ -26,8 +26,8 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.servers.positions import has_applied_relay_log, has_received
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.model.steps.command import StepResult
-from services.recovery.core.procedures.safety.default_durability import DISTANT_REPLICAS, SLOW_DISK
-from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
+from services.recovery.core.procedures.durability.default import DISTANT_REPLICAS, SLOW_DISK
+from services.recovery.core.safety.relay_logs import why_not_reconnect
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.interpreter import await_replicating
 from services.recovery.execute.received_commits import end_waits_of_received_commits

@@ -5,7 +5,7 @@ from typing import Final
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.model.steps.command import StepResult
 from services.recovery.core.model.steps.preflight import PreflightResult
-from services.recovery.core.procedures.safety.loss import describe_read_only_bypass
+from services.recovery.core.safety.loss import describe_read_only_bypass
 from services.recovery.execute.privileged_clients import note_privileged_clients
 from services.recovery.execute.work import AnyWork
 from services.shared.mysql.auth_plugins import missing_plugins, plugin_remedy

@@ -10,7 +10,7 @@ from services.recovery.core.model.operations import ChangeSource, StopReplica, T
 from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.recovery.core.model.step import STOP_PENDING, StepKind
 from services.recovery.core.model.steps.command import StepResult
-from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
+from services.recovery.core.safety.relay_logs import why_not_reconnect
 from services.recovery.execute.channels import (
     change_to_address,
     do_commits_wait_for_login,

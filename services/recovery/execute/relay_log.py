@@ -3,7 +3,7 @@
 from typing import Final
 
 from services.recovery.core.model.operations import ChangeSource, ResetRelayLog, StopReplica
-from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.safety.relay_logs import why_only_copy
 from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import MysqlError
 from services.shared.topology.channel import ReplicationChannel

@@ -13,7 +13,7 @@ from services.recovery.core.model.operations import (
     StopReplica,
 )
 from services.recovery.core.model.steps.command import StepResult
-from services.recovery.core.procedures.upstream import find_spent_channels
+from services.recovery.core.procedures.changes.upstream import find_spent_channels
 from services.recovery.execute.accounts import Credentials, PasswordMissing
 from services.recovery.execute.session import Session
 from services.recovery.execute.work import AnyWork, StepFailed

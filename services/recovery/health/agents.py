@@ -11,7 +11,7 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.servers.agents import get_tls_profile_for_agent, why_cannot_fetch
 from services.recovery.core.model.servers.copies import CopyHosts, why_agents_cannot_copy
-from services.recovery.core.procedures.rebuild import may_use_agents, uses_clone_plugin
+from services.recovery.core.procedures.repair.rebuild import may_use_agents, uses_clone_plugin
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.verdict import build_problem
 from services.shared.registry.policy import Policy

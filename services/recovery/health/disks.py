@@ -10,7 +10,7 @@ from services.recovery.core.model import advised
 from services.recovery.core.model.binary_logs import LogUsage
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.procedures.changes.purge import ON_FULL_DISK
-from services.recovery.core.procedures.safety.binary_logs import LOW_PERCENT, NEARLY_FULL_PERCENT
+from services.recovery.core.procedures.changes.purge_policy import LOW_PERCENT, NEARLY_FULL_PERCENT
 from services.recovery.health.agents import Reports
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.verdict import list_causes

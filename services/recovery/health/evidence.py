@@ -12,7 +12,7 @@ from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.finding import BlockedFinding
-from services.recovery.core.procedures.forced_writes import ForcedWrites
+from services.recovery.core.procedures.repair.forced_writes import ForcedWrites
 from services.recovery.core.rules.decision.decision import Wait
 from services.recovery.health import readiness
 from services.recovery.health.agents import Reports

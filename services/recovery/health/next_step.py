@@ -12,7 +12,7 @@ from primacy.recovery.v1 import health_pb2 as pb
 from services.recovery.core.model import advised
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.servers.option_files import advise_rolling_restart
-from services.recovery.core.procedures.safety.startup_options import get_writable_option_file
+from services.recovery.core.procedures.durability.startup_options import get_writable_option_file
 from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Mode, Policy

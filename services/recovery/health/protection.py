@@ -12,7 +12,7 @@ from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.operations import InstallSemiSync
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepState
-from services.recovery.core.procedures.safety.default_durability import (
+from services.recovery.core.procedures.durability.default import (
     DISTANT_REPLICAS,
     SLOW_DISK,
     Obstacle,

@@ -26,13 +26,13 @@ from services.recovery.core.procedures.candidates.worst_case import (
     level_positions,
     search_weaknesses,
 )
+from services.recovery.core.procedures.durability.startup_options import is_ended_by_restart
 from services.recovery.core.procedures.engine.dry_run import plan_in_stages
-from services.recovery.core.procedures.planning import choose_kind_if_dead
-from services.recovery.core.procedures.safety.other_groups import END_OTHER_GROUP, OtherGroup
-from services.recovery.core.procedures.safety.startup_options import is_ended_by_restart
+from services.recovery.core.procedures.engine.planning import choose_kind_if_dead
 from services.recovery.core.rules.advice.durability import advise_relocation_for_semi_sync
 from services.recovery.core.rules.advice.refusal import advise_refused_dry_run, why_refused
 from services.recovery.core.rules.decision.registry_gates import Closed
+from services.recovery.core.safety.other_groups import END_OTHER_GROUP, OtherGroup
 from services.recovery.health.encryption import check_encryption, check_keys_of_primary
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.replicas import check_for_ready_replica, find_server_problems, find_shared_ids

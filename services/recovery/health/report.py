@@ -16,8 +16,8 @@ from primacy.recovery.v1.report_pb2 import ClusterReport
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
 from services.recovery.core.rules.decision.healing import has_lost_nothing
+from services.recovery.core.safety.actual_loss import with_actual_loss
 from services.recovery.health.incidents.timeline import SAMPLE_DELAY, find_measured_outage, list_phases
 from services.recovery.health.observations import State, Vantage, list_durations
 from services.recovery.messages.convert import narrative_of

@@ -28,9 +28,8 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.model.steps.repoint import list_replicas_with_hung_lookup
-from services.recovery.core.procedures.outage import estimate_failure_time
-from services.recovery.core.procedures.rebuild import uses_clone_plugin
-from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
+from services.recovery.core.procedures.promotion.outage import estimate_failure_time
+from services.recovery.core.procedures.repair.rebuild import uses_clone_plugin
 from services.recovery.core.rules.advice.rejoin import needs_account
 from services.recovery.core.rules.decision.healing import (
     HEALTHY_FOR,
@@ -38,6 +37,7 @@ from services.recovery.core.rules.decision.healing import (
     has_lost_nothing,
     is_back,
 )
+from services.recovery.core.safety.actual_loss import with_actual_loss
 from services.recovery.health.apply_time import MIN_NOTABLE_WAIT
 from services.recovery.health.encryption import KEY_CHANGED, NO_TLS
 from services.recovery.health.protection import NOT_PROTECTED

@@ -10,7 +10,7 @@ from services.recovery.core.model import advised
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.forced_writes import plan_forced_writes, why_not_forced
+from services.recovery.core.procedures.repair.forced_writes import plan_forced_writes, why_not_forced
 from services.recovery.health.sentences import Sentence
 from services.recovery.health.story import ClusterFacts
 from services.recovery.health.verdict import add_transition_time, build_problem

@@ -1,4 +1,4 @@
-"""Watches the size of binary logs, and requests the purges of the policy; see `core/procedures/safety/binary_logs.py`.
+"""Watches the size of binary logs, and requests the purges of the policy; see `changes/purge_policy.py`.
 
 Every node lists the logs of a server that has the policy or a low disk, for its health report. Only the leader purges.
 A server is listed when its disk usage or its current file changes, and otherwise rarely.
@@ -20,16 +20,16 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.binary_logs import LogDisk, LogFile, LogUsage
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.operations import PurgeBinaryLogs
-from services.recovery.core.procedures.safety.binary_logs import (
+from services.recovery.core.procedures.changes.purge_policy import (
     LOW_PERCENT,
     REACTION_S,
     choose_purge,
     compute_excess_bytes,
     count_old_logs,
     estimate_growth,
-    find_needs,
     sum_sizes,
 )
+from services.recovery.core.safety.binary_logs import find_needs
 from services.shared.mysql.privileges import Task
 from services.shared.registry.policy import Policy, value_text
 from services.shared.runtime.clock import monotonic_s, utc_now

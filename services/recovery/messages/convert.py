@@ -48,9 +48,9 @@ from services.recovery.core.model.verification import Verification
 from services.recovery.core.procedures.changes.procedure import find_last_attempt, has_no_effect
 from services.recovery.core.procedures.engine.lease import LeaseState
 from services.recovery.core.procedures.engine.machine import is_cancellable
-from services.recovery.core.procedures.safety.loss import is_unacknowledged
 from services.recovery.core.rules.decision.attempts import Attempt
 from services.recovery.core.rules.decision.standbys import Standby
+from services.recovery.core.safety.loss_rule import is_unacknowledged
 from services.shared.advice.convert import advice_from_proto
 from services.shared.group.convert import closure_from_proto, effect_from_proto, effect_kind_to_proto, pause_from_proto
 from services.shared.group.record import MAX_POSITION

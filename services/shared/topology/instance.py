@@ -13,7 +13,7 @@ from msgspec import field
 
 from services.shared.topology.channel import OFFLINE_MODE, BinlogPosition, ReplicationChannel, ReplicationFilters
 from services.shared.topology.drift import Drift
-from services.shared.topology.gtid import UNKNOWN_GTIDS, GtidSet
+from services.shared.topology.gtid import NO_GTIDS, UNKNOWN_GTIDS, GtidSet
 from services.shared.topology.key import InstanceKey, endpoint_in, is_address, is_endpoint
 from services.shared.topology.reading import Reading, Suspicion
 from services.shared.topology.role import Role
@@ -33,7 +33,7 @@ from services.shared.topology.server import (
 )
 from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.traits import TRAITS, Traits
-from services.shared.topology.value import Value
+from services.shared.topology.value import Value, altered
 from services.shared.topology.version import find_release
 
 GAP_IN_LOG: Final = "gap"
@@ -114,6 +114,10 @@ class Setback:
     of_replica: bool = False
     earlier_gtid_set: str = ""
     earlier_process: int = 0
+
+    @property
+    def gtids(self) -> GtidSet:
+        return GtidSet.recorded(self.gtid_set)
 
     @property
     def earlier(self) -> Setback | None:
@@ -321,6 +325,15 @@ class Instance(Value, frozen=True):
         """Its last known executed set; unknown if it was never read."""
         is_read = self.executed_gtid_set or self.reading.last_seen_time is not None
         return GtidSet.of(self.flavor, self.executed_gtid_set) if is_read else UNKNOWN_GTIDS
+
+    @property
+    def replicated_gtids(self) -> GtidSet:
+        """MariaDB's `gtid_slave_pos`, which its own writes do not advance; empty on MySQL."""
+        return self.gtids_in(self.mariadb_gtid_state.replica_position) if self.mariadb_gtid_state else NO_GTIDS
+
+    def with_executed(self, gtids: GtidSet) -> Instance:
+        """Return the server as if it had executed exactly these transactions."""
+        return altered(self, executed_gtid_set=str(gtids))
 
     @property
     def purged_gtids(self) -> GtidSet:

@@ -10,7 +10,7 @@ from lab.eventually import eventually
 from services.recovery.core.model.operations import SetSemiSync
 from services.recovery.core.model.step import StepKind, StepState, make_step
 from services.recovery.core.model.steps.configure import degrade_step, release_commits_step
-from services.recovery.core.procedures.safety.durability import FOREVER
+from services.recovery.core.procedures.durability.semi_sync import FOREVER
 from services.shared.registry.durability import AFTER_SYNC
 from tests.support.recovery.lab_world import LabWorld, insert
 from tests.support.recovery.primary_steps import known, run_on_primary

@@ -20,7 +20,7 @@ from lab.nodes.outcome import assert_failed_over, ended_recovery
 from lab.nodes.suite import Suite
 from lab.sites.deployment import require_privileges
 from lab.sites.disk import Disk
-from services.recovery.core.procedures.safety.single_writer import Waiver
+from services.recovery.core.safety.single_writer import Waiver
 from services.recovery.execute.session import LOCK
 from tests.support.recovery.lab_world import rows
 

@@ -19,7 +19,7 @@ from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.operations import apply_all
 from services.recovery.core.model.servers.record import RecordUpdate
 from services.recovery.core.procedures.changes.release import describe_undo, plan_undo
-from services.recovery.core.procedures.safety.earlier_settings import build_released_state
+from services.recovery.core.procedures.durability.earlier_settings import build_released_state
 from services.recovery.core.rules.decision import declarations
 from services.recovery.core.rules.decision.declarations import Declaration
 from services.recovery.core.rules.decision.evidence import may_have_only_copy

@@ -8,8 +8,11 @@ from typing import Final, Self
 
 from services.recovery.core.model.step import RecoveryKind, Step
 from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.gtid import GtidSet
 from services.shared.topology.key import InstanceKey
 
+type RefusedCandidate = tuple[Refusal, str]
+"""The code of a refusal, and its reason as a sentence."""
 LOST_BECAUSE: Final = "; lost: "
 """In a candidate's stored `reason`, this precedes the cause for which the replica is left behind."""
 
@@ -65,7 +68,7 @@ class PromotionCandidate:
     source: InstanceKey | None = None
 
     @classmethod
-    def of(cls, instance: InstanceKey, refusal: tuple[Refusal, str] | None, reason: str) -> Self:
+    def of(cls, instance: InstanceKey, refusal: RefusedCandidate | None, reason: str) -> Self:
         """Return a refused candidate if there is a `refusal`, and otherwise an eligible candidate with `reason`."""
         if refusal is None:
             return cls(instance, CandidateVerdict.ELIGIBLE, reason=reason)
@@ -101,6 +104,10 @@ class AcknowledgedTransactions:
     unacknowledged_count: int | None = None
     was_seen_to_end: bool = False
 
+    @property
+    def gtids(self) -> GtidSet:
+        return GtidSet.recorded(self.gtid_set)
+
 
 @dataclass(frozen=True, slots=True)
 class RivalTransactions:
@@ -134,9 +141,28 @@ class Loss:
     provisional: bool = False
 
     @property
+    def gtids(self) -> GtidSet:
+        """The transactions that are known to be lost. The set is unknown if the journal has shortened it."""
+        return GtidSet.recorded(self.gtid_set)
+
+    @property
     def of_primary(self) -> str:
         """The part of `gtid_set` that was on the failed primary."""
         return self.primary_gtid_set if self.rivals else self.gtid_set
+
+    def with_rival(self, rival: InstanceKey, server_uuid: str, gtids: GtidSet) -> Loss:
+        """Return this loss, plus the transactions of another member that may have been promoted."""
+        rivals = (*self.rivals, RivalTransactions(rival, server_uuid, str(gtids)))
+        return replace(self, gtid_set=str(gtids.including(self.gtids)), rivals=rivals, primary_gtid_set=self.of_primary)
+
+    def with_transactions_of(self, earlier: Loss) -> Loss:
+        """Return this loss, plus the transactions that an earlier assessment has found."""
+        loss = self
+        if rivals := tuple(dict.fromkeys((*earlier.rivals, *self.rivals))):
+            of_primary = ",".join(filter(None, (earlier.of_primary, self.of_primary)))
+            loss = replace(loss, rivals=rivals, primary_gtid_set=of_primary)
+        gtids = GtidSet.recorded(earlier.gtid_set, self.gtid_set)
+        return replace(loss, gtid_set=str(gtids)) if gtids.is_known else replace(loss, state=LossState.UNKNOWN)
 
     def with_doubt(self, doubt: str) -> Loss:
         """Return this loss as unknown, for a reason that no later comparison removes. An empty `doubt` is ignored."""
@@ -164,6 +190,14 @@ class ExtraTransactions:
     possibly_acknowledged: str = ""
     unknown: str = ""
     reason: str = ""
+
+    @property
+    def gtids(self) -> GtidSet:
+        return GtidSet.recorded(self.never_acknowledged, self.possibly_acknowledged, self.unknown)
+
+    @property
+    def unacknowledged_gtids(self) -> GtidSet:
+        return GtidSet.recorded(self.never_acknowledged)
 
     @property
     def is_empty(self) -> bool:

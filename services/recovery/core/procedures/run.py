@@ -19,23 +19,27 @@ from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.drift import detect_restart_drift
 from services.recovery.core.model.cluster.situation import Situation, as_absent_primary, as_unreachable, instance_of
 from services.recovery.core.model.hooks import Hook, HookCall, HookFacts, HookPoint
-from services.recovery.core.model.operations import RelaxFlushing, RestoreFlushing
+from services.recovery.core.model.operations import (
+    RelaxFlushing,
+    RestoreFlushing,
+)
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, NO_OPTIONS, PhaseTiming, Recovery
 from services.recovery.core.model.servers.positions import with_relay_log_applied
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.model.steps.catalogue import get_command_class
+from services.recovery.core.model.steps.catalogue import as_command, get_command_class
 from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.model.steps.fence import FenceResult
 from services.recovery.core.model.steps.publish import PublishResult
 from services.recovery.core.model.steps.repoint import BacklogResult
 from services.recovery.core.model.steps.rescue import RescueResult
+from services.recovery.core.safety.guards import was_promoted
 from services.shared.group.record import SavedFlushing
 from services.shared.registry.policy import Mode
 from services.shared.topology.drift import Drifts
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.process import has_restarted, has_run_for, with_longest_uptime
+from services.shared.topology.process import has_restarted, with_longest_uptime
 from services.shared.topology.snapshot import TopologySnapshot
 
 
@@ -91,6 +95,7 @@ class Run:
         receiving: The replicas that had not received their backlog when their re-point ended.
         route_time: See `RouteResult`.
         served_times: The servers that could commit when this leader resumed the recovery, each with that time.
+        frozen: The situation in which this leader has chosen the successor of a failover; see `safety/guards.py`.
         plan: The newest decision of the procedure, or why it was refused.
         abort: Why the procedure gave up.
         announced: The intents of the announced steps.
@@ -119,6 +124,7 @@ class Run:
         self.first_fences: dict[InstanceKey, FenceResult] = {}
         self.rescue: RescueResult | None = None
         self.receiving: set[InstanceKey] = set()
+        self.frozen: Situation | None = None
         self.plan: Plan | None = None
         self.abort: Abort | None = None
         self.announced: Sequence[Step] = ()
@@ -168,15 +174,7 @@ class Run:
         return is_another or (has_other_history and recovery.kind.counts_as_promotion)
 
     def was_promoted(self, server: Instance) -> bool:
-        """Return whether a promotion with an unknown result has taken effect.
-
-        A writable server is not enough proof, because a restart can make a server writable too. So its process must be
-        older than the recovery, or its channels must be gone.
-        """
-        is_same_process = has_run_for(server, self.now - (self.recovery.start_time or self.now))
-        return (
-            server.writable and server.key in self.recovery.maybe_promoted and (is_same_process or not server.sources)
-        )
+        return was_promoted(server, self.recovery, self.now)
 
     def situation(self, **overrides: Any) -> Situation:
         """Return the input for planners and guards. Keyword arguments set further fields of `Situation`."""
@@ -408,3 +406,27 @@ class Run:
 
     def end(self, state: RecoveryState, error: str = "") -> None:
         self.update(state=state, end_time=self.now, error=error)
+
+
+def execute_or_abort(step: Step | Command) -> Procedure[StepResult]:
+    """Run a step like `execute`, and raise `Abort` unless it succeeds."""
+    command = as_command(step)
+    result = yield from execute(command)
+    if not result.done:
+        refusal = result.refusal if isinstance(result, GuardResult) else None
+        raise Abort(f"the step {command.kind.value} failed on {command.step.instance}: {result.error}", refusal)
+    return result
+
+
+def record_log_readers(run: Run) -> None:
+    """Record the clients that read a server's binary log, unless they all are replicas of the cluster."""
+    readers = run.subject.log_readers
+    if not readers or run.recovery.log_readers:
+        return
+    members = run.snapshot.members(run.recovery.cluster_id)
+    replication_users = {channel.settings.user for member in members for channel in member.channels if channel.settings}
+    other_readers = tuple(reader for reader in readers if reader.rpartition("@")[0] not in replication_users)
+    # A cluster has fewer replicas than members. With more readers on the replication accounts, one of them is not a
+    # replica of the cluster.
+    shares_account = len(readers) - len(other_readers) >= len(members)
+    run.update(log_readers=readers if shares_account else other_readers)

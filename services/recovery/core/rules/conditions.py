@@ -19,14 +19,14 @@ from services.recovery.core.model.servers.positions import find_own_transactions
 from services.recovery.core.model.servers.record import TRANSIENT_CAUSES, StopCause
 from services.recovery.core.model.servers.replicate_from import needs_address, why_not_replicate_from, why_out_of_order
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.rebuild import needs_backup
-from services.recovery.core.procedures.safety.degradation import why_degrade
-from services.recovery.core.procedures.safety.durability import plan_semi_sync_before_writes
-from services.recovery.core.procedures.safety.rewind import why_no_rewind, why_tail_stays
-from services.recovery.core.procedures.safety.unacknowledged import is_unacknowledged_surplus
+from services.recovery.core.procedures.durability.degradation import why_degrade
+from services.recovery.core.procedures.durability.semi_sync import plan_semi_sync_before_writes
+from services.recovery.core.procedures.repair.rebuild import needs_backup
 from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.rules.dispatch import find_refusal
+from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
+from services.recovery.core.safety.unacknowledged import is_unacknowledged_surplus
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare
 from services.shared.registry.durability import is_endless, may_acknowledge, never_falls_back
 from services.shared.registry.policy import Mode

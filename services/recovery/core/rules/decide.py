@@ -11,8 +11,8 @@ from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.rebuild import get_rebuild_sort_key
-from services.recovery.core.procedures.safety.degradation import compute_degrade_deadline
+from services.recovery.core.procedures.durability.degradation import compute_degrade_deadline
+from services.recovery.core.procedures.repair.rebuild import get_rebuild_sort_key
 from services.recovery.core.rules.decision.admission import with_admissions
 from services.recovery.core.rules.decision.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.rules.decision.directory import (

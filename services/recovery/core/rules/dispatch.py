@@ -18,7 +18,7 @@ from services.recovery.core.model.operations import Degrade
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.safety.durability import find_awaited_servers, has_other_acknowledger
+from services.recovery.core.procedures.durability.semi_sync import find_awaited_servers, has_other_acknowledger
 from services.recovery.core.rules.advice import refusal
 from services.recovery.core.rules.decision.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.rules.decision.directory import keeps_primary, why_superseded

@@ -10,7 +10,7 @@ from services.recovery.core.model.cluster.stops import classify_stop
 from services.recovery.core.model.servers.record import MemberRecord, StopCause
 from services.recovery.core.model.servers.replicate_from import has_lost_address
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.safety.degradation import why_degrade
+from services.recovery.core.procedures.durability.degradation import why_degrade
 from services.recovery.core.rules.advice import divergence, outage, split_brain
 from services.recovery.core.rules.conditions import build_rejoin_action
 from services.recovery.core.rules.decision import evidence

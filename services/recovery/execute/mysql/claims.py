@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final, NoReturn
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.procedures.safety.other_groups import (
+from services.recovery.core.safety.other_groups import (
     Claim,
     OtherGroup,
     choose_claimed_servers,

@@ -17,7 +17,7 @@ from services.recovery.controller.loop import OnStall
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.model.cluster.commit_stalls import MIN_STALL, CommitStalls
 from services.recovery.core.model.servers.positions import has_received
-from services.recovery.core.procedures.safety.degradation import find_replicas_in_service, is_on_probation
+from services.recovery.core.procedures.durability.degradation import find_replicas_in_service, is_on_probation
 from services.recovery.execute.mysql.adapter import MysqlAdapter
 from services.recovery.execute.mysql.reserve import ReserveSession, ReserveSessions
 from services.recovery.execute.session import Session

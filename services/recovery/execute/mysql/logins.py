@@ -17,8 +17,8 @@ from services.recovery.core.model.cluster.starts import Start, find_start, forge
 from services.recovery.core.model.operations import ExpectPassword
 from services.recovery.core.model.servers.inventory import why_not_cloned
 from services.recovery.core.model.steps.promote import find_stopped_events, move_events_operations
-from services.recovery.core.procedures.rebuild import uses_clone_plugin
-from services.recovery.core.procedures.upstream import list_password_checks
+from services.recovery.core.procedures.changes.upstream import list_password_checks
+from services.recovery.core.procedures.repair.rebuild import uses_clone_plugin
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration

@@ -10,9 +10,9 @@ from primacy.recovery.v1.health_pb2 import VERDICT_CRITICAL, VERDICT_HEALTHY, VE
 from primacy.recovery.v1.incident_pb2 import Incident, IncidentEntry
 
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
-from services.recovery.core.procedures.outage import find_outage_start
-from services.recovery.core.procedures.safety.actual_loss import with_actual_loss
+from services.recovery.core.procedures.promotion.outage import find_outage_start
 from services.recovery.core.rules.decision.healing import has_lost_nothing
+from services.recovery.core.safety.actual_loss import with_actual_loss
 from services.recovery.health.group import NO_QUORUM
 from services.recovery.health.incidents.status import Effect
 from services.recovery.health.observations import list_durations, state_of_effect

@@ -13,7 +13,7 @@ from lab.nodes.registry_items import policy_item
 from services.recovery.core.model.hooks import HookCall, HookFacts, HookPoint, Hooks
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.procedures.failover import FENCERS_HOLD
+from services.recovery.core.procedures.promotion.failover import FENCERS_HOLD
 from services.recovery.integrations.hooks.caller import event_to_proto
 from services.recovery.integrations.hooks.configuration_file import read_hooks
 from services.shared.offline.snapshot_file import SnapshotFileError

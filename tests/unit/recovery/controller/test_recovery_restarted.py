@@ -12,7 +12,7 @@ from services.recovery.core.model.plan import LossState, PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.engine.machine import RecoveryMachine
-from services.recovery.core.procedures.reopen import plan_writable
+from services.recovery.core.procedures.repair.reopen import plan_writable
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
 from services.shared.topology.instance import Downtime, Instance

@@ -8,7 +8,7 @@ from primacy.consensus.v1.consensus_pb2 import GetStatusResponse, Member
 from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 
 from services.recovery.core.model.step import Step, StepKind, StepState
-from services.recovery.core.procedures.outage import record_outage
+from services.recovery.core.procedures.promotion.outage import record_outage
 from services.recovery.core.procedures.run import Run
 from services.recovery.health.group import GroupView, mark_cut_off_sites
 from tests.support.recovery.topologies import NOW, READ, RECOVERY, UNREADABLE, cluster_of, primary, replica, snapshot

@@ -26,7 +26,7 @@ from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.procedures.engine import dry_run
 from services.recovery.core.procedures.engine.machine import RecoveryMachine
-from services.recovery.core.procedures.failover import plan_failover
+from services.recovery.core.procedures.promotion.failover_plan import plan_failover
 from services.recovery.messages.convert import (
     finding_from_proto,
     record_from_proto,

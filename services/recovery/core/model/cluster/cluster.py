@@ -12,7 +12,7 @@ A new `Cluster` is built for each decision and each plan, so derived properties 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from copy import replace
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import cached_property
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
@@ -361,6 +361,15 @@ class Cluster:
     def _primary_positions(self) -> Mapping[InstanceKey, str]:
         primaries = (record for record in self._records if record.role is Role.PRIMARY)
         return {self.snapshot.known_as(record.endpoint): record.position for record in primaries}
+
+    @property
+    def remembered_time(self) -> datetime:
+        """When the stored semi-sync state was observed; the epoch if it has no time."""
+        return self.remembered.read_time.ToDatetime(UTC)
+
+    def was_seen_strict(self, primary: InstanceKey) -> bool:
+        """Return whether the stored semi-sync state shows strict durability in force on this primary."""
+        return self.remembered.strict and key_from_proto(self.remembered.primary) == primary
 
     def recorded_position(self, key: InstanceKey) -> str:
         """Return the GTID set that the primary is known to have had; empty if unknown, or `key` is another server."""

@@ -11,6 +11,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.shared.topology.channel import BinlogPosition, TlsProfile
+from services.shared.topology.gtid import GtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -56,6 +57,10 @@ class TailSearch:
     start: BinlogPosition
     server_id: int
     server_uuid: str
+
+    @property
+    def gtids(self) -> GtidSet:
+        return GtidSet.recorded(self.gtid_set)
 
 
 class PortRule(enum.Enum):

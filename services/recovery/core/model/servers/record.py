@@ -71,8 +71,8 @@ class MemberRecord:
             that were lost up to that process.
         rewind_id: The ID of the recovery that has ordered a rewind, or "". Consensus removes it like `errant`.
         has_privileged_clients: True if clients have written despite `read_only`, and no rebuild has followed.
-        saved_flushing: The flush settings to restore, or None if they are not relaxed; see `procedures/backlog.py`.
-        discarded: The GTID set that the last rewind or rebuild has removed; see `procedures/discarded_gtids.py`.
+        saved_flushing: The flush settings to restore, or None if they are not relaxed; see `promotion/backlog.py`.
+        discarded: The GTID set that the last rewind or rebuild has removed; see `repair/discarded_gtids.py`.
         fenced_process: The process in which the member was last fenced, or 0. Consensus removes it like `errant`.
         skip_trace: The last `Instance.skip_trace` that `drift` accounts for; see `skips.py`.
         server_id: The server ID of a MariaDB member whose UUID may be derived from another endpoint, otherwise 0. It

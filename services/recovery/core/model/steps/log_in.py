@@ -1,7 +1,7 @@
 """LOG_IN: a server connects to the target of a switchover before any write is blocked. Pure.
 
 The old primary only tries the login. A replica either moves below the target, or visits it and returns. See
-`procedures/logins.py`.
+`promotion/logins.py`.
 """
 
 from datetime import timedelta

@@ -15,11 +15,16 @@ from services.recovery.core.model.cluster.classify import State
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import describe_unreachable
 from services.recovery.core.model.cluster.stops import STOPPED
-from services.recovery.core.model.plan import LOST_BECAUSE, CandidateVerdict, PromotionCandidate, Refusal
+from services.recovery.core.model.plan import (
+    LOST_BECAUSE,
+    CandidateVerdict,
+    PromotionCandidate,
+    Refusal,
+    RefusedCandidate,
+)
 from services.recovery.core.model.servers.positions import count_unapplied, get_failover_source, get_received_position
 from services.recovery.core.model.servers.replicate_from import rank_binlog_format
 from services.recovery.core.procedures.candidates.eligibility import (
-    RefusedCandidate,
     check_policy,
     is_same_site,
     why_banned,

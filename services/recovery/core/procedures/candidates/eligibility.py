@@ -8,23 +8,19 @@ from typing import Final
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import describe_unreachable
-from services.recovery.core.model.plan import Loss, LossState, Refusal
+from services.recovery.core.model.plan import Refusal, RefusedCandidate
 from services.recovery.core.model.servers.positions import estimate_lag_at_failure, has_applied_relay_log
-from services.shared.registry.policy import LossRule, Policy
+from services.shared.registry.policy import Policy
 from services.shared.replication.readiness import (
     FailedCheck,
     applier_failure,
     readiness_of,
-    why_without_gtids,
     why_without_log,
 )
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import Lack
-
-RefusedCandidate = tuple[Refusal, str]
-"""The code of a refusal, and its reason as a sentence."""
 
 _BROKEN: Final[Mapping[FailedCheck | Lack, Refusal]] = {
     FailedCheck.NO_GTID: Refusal.NO_GTID,
@@ -35,11 +31,6 @@ _BROKEN: Final[Mapping[FailedCheck | Lack, Refusal]] = {
 
 def why_applier_failed(replica: Instance, source: InstanceKey) -> str:
     return applier_failure(filter(None, [replica.channel_from(source)]))
-
-
-def why_no_gtid(replica: Instance, source: InstanceKey, flavor: Flavor) -> str:
-    """Return why a replica cannot change its source by GTID; empty if it can."""
-    return why_without_gtids(replica, filter(None, [replica.channel_from(source)]), flavor)
 
 
 def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) -> RefusedCandidate | None:
@@ -121,25 +112,3 @@ def _check_applier(replica: Instance, source: InstanceKey, policy: Policy) -> Re
         return None
     reason = "it has not applied its relay log, and fail_promotion_if_applier_behind is set"
     return Refusal.APPLIER_BEHIND, reason
-
-
-def check_loss(loss: Loss, policy: Policy) -> RefusedCandidate | None:
-    """Return a refusal if a loss is larger, or less certain, than the policy's loss rule allows."""
-    lost_count, limit = loss.transaction_count, policy.max_lost_transactions
-    match policy.loss_rule:
-        case LossRule.LOSSLESS if loss.state is not LossState.PROVEN_NONE:
-            rule = "strict durability" if policy.is_strict else "the policy's loss_rule = lossless"
-            rule = "the default policy" if policy.awaits_default else rule
-            return Refusal.LOSS, f"{rule} forbids a possible data loss ({loss.proof})"
-        case LossRule.BOUNDED if loss.state is LossState.UNKNOWN:
-            return Refusal.LOSS, f"the policy's loss_rule = bounded forbids a data loss of unknown size ({loss.proof})"
-        case LossRule.BOUNDED if (
-            loss.state is LossState.BOUNDED and limit is not None and (lost_count is None or lost_count > limit)
-        ):
-            count_text = "an unknown number of" if lost_count is None else lost_count
-            return (
-                Refusal.LOSS,
-                f"{count_text} transactions would be lost, and loss_rule = bounded allows at most {limit}",
-            )
-        case _:
-            return None

@@ -18,55 +18,47 @@ itself. db3 has received p:1-105.
     missing_gtids[db2]         p:101-105     `available_gtids` without `everything`
 """
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import timedelta
 from functools import cached_property
 from typing import NamedTuple
 
 from services.recovery.core.model.cluster.cluster import Cluster
-from services.recovery.core.model.cluster.drift import select_spreading_drift
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.cluster.stops import STOPPED
 from services.recovery.core.model.operations import Threads
 from services.recovery.core.model.servers.commit_times import why_cannot_match
 from services.recovery.core.model.servers.positions import (
     ReplicaTransactions,
-    classify_transactions,
-    find_own_transactions,
     get_failover_source,
-    get_received,
     get_received_position,
     get_unapplied,
     has_applied_relay_log,
 )
+from services.recovery.core.model.servers.replicas import Replicas, why_no_gtid
 from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.procedures.candidates.eligibility import (
     check_location,
     check_policy,
     why_applier_failed,
-    why_no_gtid,
     why_no_source,
 )
-from services.shared.mysql.extra_transactions import Has, logged_alone
+from services.recovery.core.safety.donors import get_drift_from_donor, why_no_donor, without_delay
+from services.shared.mysql.extra_transactions import logged_alone
 from services.shared.registry.durability import is_remote, may_acknowledge
 from services.shared.registry.policy import Durability, LossRule, Policy
-from services.shared.topology.drift import Drifts, Use, drift_text
+from services.shared.topology.drift import Drifts
 from services.shared.topology.gtid import NO_GTIDS, GtidSet
-from services.shared.topology.instance import Instance, PromotionRule, responding
+from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
-from services.shared.topology.value import altered
 
 
 @dataclass(frozen=True)
-class ReplicaSet:
-    """A primary that is to be replaced, and its replicas.
+class ReplicaSet(Replicas):
+    """The replicas of a primary, with all that decides which of them can be promoted.
 
     Attributes:
-        replicas: The direct replicas, reachable or not. In a failover, this includes the replicas of a dead
-            intermediate replica that are presented as direct ones; see `Situation.replicas`.
         indirect: The replicas of `replicas`.
         stuck: Replicas that do not apply their relay log, with the reason.
         without_donor: Replicas that must not use a donor, for example because an earlier attempt has failed.
@@ -76,8 +68,6 @@ class ReplicaSet:
         in_backup: The stopped replicas whose SQL thread a failover may start, to use them as candidate or donor.
     """
 
-    failed: Instance
-    replicas: Sequence[Instance]
     cluster: Cluster
     indirect: Sequence[Instance] = ()
     stuck: Mapping[InstanceKey, str] = field(default_factory=dict)
@@ -113,44 +103,6 @@ class ReplicaSet:
     @property
     def policy(self) -> Policy:
         return self.cluster.policy
-
-    @cached_property
-    def flavor(self) -> Flavor:
-        """The flavor of the primary or, if that is unknown, of most replicas."""
-        flavors = (replica.flavor for replica in self.replicas if replica.flavor is not None)
-        return self.failed.flavor or next((flavor for flavor, _ in Counter(flavors).most_common(1)), Flavor.MYSQL)
-
-    @cached_property
-    def reachable(self) -> Sequence[Instance]:
-        return responding(self.replicas)
-
-    @cached_property
-    def by_gtid(self) -> bool:
-        """Whether any reachable replica uses GTID auto-positioning, so that it can change its source at any point.
-
-        Also True if no replica is reachable.
-        """
-        reachable = self.reachable
-        return not reachable or any(not why_no_gtid(replica, self.failed.key, self.flavor) for replica in reachable)
-
-    @cached_property
-    def holdings(self) -> Mapping[InstanceKey, ReplicaTransactions]:
-        """The transactions of each of `replicas`, as last read; unknown for a replica of another flavor."""
-        replicas, failed = self.replicas, self.failed
-        uuids = [replica.server_uuid for replica in replicas]
-        # The sets of single-source siblings show which transactions of a multi-source replica came from the primary.
-        has_multi_source = any(len(replica.channels) > 1 for replica in replicas)
-        single_source_gtids = (
-            [get_received(replica, failed.key) for replica in replicas if len(replica.channels) == 1]
-            if has_multi_source
-            else ()
-        )
-        return {
-            replica.key: classify_transactions(replica, failed, uuids, single_source_gtids)
-            if replica.has_flavor(self.flavor)
-            else ReplicaTransactions()
-            for replica in replicas
-        }
 
     @cached_property
     def histories(self) -> Mapping[InstanceKey, GtidSet]:
@@ -429,51 +381,6 @@ def _why_not_applied(replica_set: ReplicaSet, replica: Instance) -> str:
     return replica_set.stuck.get(replica.key) or why_applier_failed(replica, replica_set.failed.key)
 
 
-def get_drift_from_donor(donor: Instance, candidate: Instance, cluster: Cluster) -> Drifts:
-    """Return the drift that a candidate gets if it catches up from a donor."""
-    return select_spreading_drift(cluster.drift_of(donor), None if donor.key in candidate.sources else candidate)
-
-
-def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluster: Cluster) -> str:
-    """Return why a candidate cannot fetch the primary's transactions from the binary log of a replica; else empty.
-
-    The applier of the donor, its promotion rule and its site do not matter. Nor does a higher version: the transactions
-    come from the primary, whose other transactions the candidate has applied. For the binary log format, see
-    `procedures/row_events.py`.
-    """
-    channels = (*donor.channels, *candidate.channels)
-    if len(channels) != 2 or not all(channel.gtid_positioning for channel in channels):
-        return "both need exactly one channel, with GTID auto-positioning"
-    if donor.key in cluster.hands_off:
-        return cluster.hands_off[donor.key]
-    own_causes = {drift.cause for drift in cluster.drift_of(candidate) if drift.handling.replicates}
-    new_drift = (drift for drift in get_drift_from_donor(donor, candidate, cluster) if drift.cause not in own_causes)
-    if forbidden := drift_text(drift for drift in new_drift if drift.handling.donor is Use.NEVER):
-        return forbidden
-    if donor.has_filters and donor.filters != candidate.filters:
-        return "its replication filters exclude some changes"
-    if donor.log_filters not in ("", primary.log_filters):
-        return f"its binary log omits some changes ({donor.log_filters})"
-    # A promotion of the donor would have spread its errant transactions too, unless policy forbids that promotion.
-    # If errant transactions are only suspected, the donor is used: it may have the only copy of other transactions.
-    if cluster.why_banned(donor) and (donor.errant_gtid_set or isinstance(find_own_transactions(donor, primary), Has)):
-        return "its errant transactions would spread"
-    candidate_gtids = get_received(candidate, candidate.channels[0].source)
-    if purged_gtids := donor.purged_gtids.without(candidate_gtids).or_empty():
-        return f"it has purged {purged_gtids}"
-    # `why_not_replicate_from` judges a permanent source. A donor's version and delay do not matter for a catch-up, so
-    # they are neutralized. So is its binary log format: if the candidate rejects row events, the failover changes the
-    # candidate's format for the catch-up.
-    donor = altered(donor, binlog_format=candidate.binlog_format)
-    return why_not_replicate_from(candidate, _without_delay(altered(donor, version=candidate.version)), cluster.policy)
-
-
-def _without_delay(replica: Instance) -> Instance:
-    if not replica.configured_delay:
-        return replica
-    return altered(replica, channels=tuple(altered(channel, sql_delay=timedelta()) for channel in replica.channels))
-
-
 # Replicas that can follow.
 
 
@@ -492,7 +399,7 @@ def _why_lost(
     failed, is_promoted = replica_set.failed.key, replica_set.promotes and not stays_replica
     if replica.key in replica_set.immovable:
         return replica_set.immovable[replica.key]
-    source = _without_delay(source) if is_promoted else source
+    source = without_delay(source) if is_promoted else source
     refusal = why_not_replicate_from(replica, source, replica_set.policy, promoted=is_promoted and replica_set.by_gtid)
     if replica.series and not source.series:
         refusal = refusal or "the version there is not known"

@@ -16,13 +16,13 @@ from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.servers.positions import with_relay_log_applied
 from services.recovery.core.procedures.candidates.choice import choose_candidate
-from services.recovery.core.procedures.candidates.eligibility import check_loss
 from services.recovery.core.procedures.candidates.outcome import (
     Outcome,
     ReplicaSet,
     can_pass_on_last_write,
     why_no_acknowledger,
 )
+from services.recovery.core.safety.loss_rule import check_loss
 from services.shared.registry.durability import may_acknowledge, never_falls_back
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.gtid import MariadbGtidSet, difference

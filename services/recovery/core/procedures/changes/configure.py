@@ -13,8 +13,8 @@ from services.recovery.core.model.operations import Operation, PersistOptions, P
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.procedures.reconcile import WRITE_OPTION_FILE, timers_step
-from services.recovery.core.procedures.safety.startup_options import (
+from services.recovery.core.procedures.durability.reconcile import WRITE_OPTION_FILE, timers_step
+from services.recovery.core.procedures.durability.startup_options import (
     build_required_options,
     describe_needed_lines,
     get_writable_option_file,

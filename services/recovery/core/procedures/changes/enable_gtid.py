@@ -25,7 +25,11 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.step import Step
 from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.changes.context import ChangeContext, GtidReadiness
-from services.recovery.core.procedures.repoint import change_source_step, check_channel_settings, check_gtid_sets
+from services.recovery.core.procedures.changes.repoint import (
+    change_source_step,
+    check_channel_settings,
+    check_gtid_sets,
+)
 from services.shared.replication.upstreams import described
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.gtid import GTID_MODES, MariadbGtidSet

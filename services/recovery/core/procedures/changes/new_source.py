@@ -26,7 +26,7 @@ from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.candidates.choice import choose_source
 from services.recovery.core.procedures.candidates.outcome import predict_outcome
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.procedures.repoint import (
+from services.recovery.core.procedures.changes.repoint import (
     can_match_commit_times,
     change_source_step,
     check_can_replicate_from,

@@ -25,8 +25,8 @@ from services.recovery.core.procedures.changes import (
     server_changes,
 )
 from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.procedures.durability.acknowledgers import describe_lost_acknowledgers
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
-from services.recovery.core.procedures.safety.acknowledgers import describe_lost_acknowledgers
 from services.shared.topology.key import InstanceKey
 
 _MAX_ATTEMPTS: Final = 2

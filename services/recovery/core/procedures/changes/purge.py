@@ -9,14 +9,8 @@ from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refus
 from services.recovery.core.model.operations import PurgeBinaryLogs
 from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.procedures.safety.binary_logs import (
-    Need,
-    Purge,
-    choose_purge,
-    count_old_logs,
-    find_needs,
-    sum_sizes,
-)
+from services.recovery.core.procedures.changes.purge_policy import Purge, choose_purge, count_old_logs, sum_sizes
+from services.recovery.core.safety.binary_logs import Need, find_needs
 from services.shared.runtime.config.values import size_text
 from services.shared.topology.instance import Instance
 

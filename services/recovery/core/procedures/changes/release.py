@@ -1,6 +1,6 @@
 """Gives a server the settings back that it had before primacy set up a durability, and lists what stays. Pure.
 
-`safety/earlier_settings.py` has the recorded values. Without a record, only the settings that rely on primacy are
+`durability/earlier_settings.py` has the recorded values. Without a record, only the settings that rely on primacy are
 undone: those that need it to open a restarted primary, and to keep an acknowledging replica attached.
 """
 
@@ -26,11 +26,11 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.procedures.reconcile import WRITE_OPTION_FILE, change_timers_step
-from services.recovery.core.procedures.safety.durability import STOCK_TIMEOUT
-from services.recovery.core.procedures.safety.earlier_settings import Earlier, find_earlier, is_restored
-from services.recovery.core.procedures.safety.startup_options import get_writable_option_file
-from services.recovery.core.procedures.safety.variables import persisted_variables_of, variables_of
+from services.recovery.core.procedures.durability.earlier_settings import Earlier, find_earlier, is_restored
+from services.recovery.core.procedures.durability.reconcile import WRITE_OPTION_FILE, change_timers_step
+from services.recovery.core.procedures.durability.semi_sync import STOCK_TIMEOUT
+from services.recovery.core.procedures.durability.startup_options import get_writable_option_file
+from services.recovery.core.procedures.durability.variables import persisted_variables_of, variables_of
 from services.shared.mysql.durable_settings import DURABLE_SETTINGS
 from services.shared.mysql.option_file import unmanaged
 from services.shared.registry.durability import is_endless, never_falls_back

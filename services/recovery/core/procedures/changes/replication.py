@@ -25,7 +25,7 @@ from services.recovery.core.model.servers.record import StopCause
 from services.recovery.core.model.step import Step
 from services.recovery.core.model.steps.change import change_step, start_step, stop_step
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.procedures.repoint import (
+from services.recovery.core.procedures.changes.repoint import (
     change_source_step,
     check_channel_settings,
     check_gtid_mode,
@@ -33,8 +33,8 @@ from services.recovery.core.procedures.repoint import (
     check_relay_log,
     check_server_id,
 )
-from services.recovery.core.procedures.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.core.procedures.upstream import renew_password_operations
+from services.recovery.core.procedures.changes.upstream import renew_password_operations
+from services.recovery.core.safety.relay_logs import why_not_reconnect
 from services.shared.group_version import GroupVersion
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel

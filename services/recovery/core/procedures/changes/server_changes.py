@@ -22,9 +22,9 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.steps.change import change_step
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.procedures.safety.durability import plan_semi_sync_before_writes
-from services.recovery.core.procedures.safety.no_avoidable_loss import why_abandons
-from services.recovery.core.procedures.safety.single_writer import (
+from services.recovery.core.procedures.durability.semi_sync import plan_semi_sync_before_writes
+from services.recovery.core.safety.no_avoidable_loss import why_abandons
+from services.recovery.core.safety.single_writer import (
     find_possible_writers,
     why_never_writable,
     why_second_writer,

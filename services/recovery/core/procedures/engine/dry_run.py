@@ -14,10 +14,10 @@ from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.step import RecoveryKind, StepState, number_steps
+from services.recovery.core.procedures.candidates.refusals import refuse_plan
 from services.recovery.core.procedures.engine.machine import RecoveryMachine
-from services.recovery.core.procedures.planning import plan_recovery, with_target
-from services.recovery.core.procedures.refusals import refuse_plan
-from services.recovery.core.procedures.safety.no_avoidable_loss import find_abandoned
+from services.recovery.core.procedures.engine.planning import plan_recovery, with_target
+from services.recovery.core.safety.no_avoidable_loss import find_abandoned
 from services.shared.topology.instance import Instance, responding
 from services.shared.topology.key import InstanceKey
 

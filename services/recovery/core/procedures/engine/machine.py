@@ -8,9 +8,9 @@ The runner and the dry run use the same machine. The classes in `model/steps/` h
 
 - A command that changes a server is never returned before its intent. The result of one step and the intents of the
   next steps share a journal entry.
-- Before a command is executed, `check_guards` checks it against the invariants in `core/procedures/safety/`.
+- Before a command is executed, `check_guards` asks `safety/guards.py`.
 - A new leader marks the running steps as unknown and appends new steps, so the history shows what each leader did.
-- The open recovery fences former primaries that return (see `procedures/late_fences.py`). A new leader fences a
+- The open recovery fences former primaries that return (see `repair/late_fences.py`). A new leader fences a
   replaced primary at once, even before it has read the servers.
 - A long recovery, such as a rebuild, runs the purges of binary logs that become due meanwhile as further steps.
 """
@@ -24,43 +24,46 @@ from typing import Final
 
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.cluster.cluster import Cluster
-from services.recovery.core.model.cluster.situation import describe_unreachable, instance_of, is_absent
+from services.recovery.core.model.cluster.situation import instance_of, is_absent
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.operations import PurgeBinaryLogs, StopReplica
-from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepState
 from services.recovery.core.model.steps.catalogue import as_command, get_command_class
 from services.recovery.core.model.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.procedures.changes.procedure import change_topology
-from services.recovery.core.procedures.degrade import degrade_cluster
-from services.recovery.core.procedures.failover import run_failover
-from services.recovery.core.procedures.fence import fence_former_primary
-from services.recovery.core.procedures.late_fences import LateFences
-from services.recovery.core.procedures.rebuild import rebuild_server
-from services.recovery.core.procedures.reconcile import reconcile_settings
-from services.recovery.core.procedures.reconnect import reconnect_replicas
-from services.recovery.core.procedures.rejoin import rejoin_server
-from services.recovery.core.procedures.relocate import relocate_orphans
-from services.recovery.core.procedures.reopen import reopen_primary
-from services.recovery.core.procedures.rewind import rewind_server
+from services.recovery.core.procedures.changes.standby import move_for_standby
+from services.recovery.core.procedures.changes.upstream import reconcile_upstreams
+from services.recovery.core.procedures.durability.degrade import degrade_cluster
+from services.recovery.core.procedures.durability.reconcile import reconcile_settings
+from services.recovery.core.procedures.promotion.failover import run_failover
+from services.recovery.core.procedures.promotion.switchover import run_switchover
+from services.recovery.core.procedures.repair.fence import fence_former_primary
+from services.recovery.core.procedures.repair.late_fences import LateFences
+from services.recovery.core.procedures.repair.rebuild import rebuild_server
+from services.recovery.core.procedures.repair.reconnect import reconnect_replicas
+from services.recovery.core.procedures.repair.rejoin import rejoin_server
+from services.recovery.core.procedures.repair.relocate import relocate_orphans
+from services.recovery.core.procedures.repair.reopen import reopen_primary
+from services.recovery.core.procedures.repair.rewind import rewind_server
+from services.recovery.core.procedures.repair.stopped_replica import start_stopped_replica
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
-from services.recovery.core.procedures.safety.closed_writes import why_closed
-from services.recovery.core.procedures.safety.no_avoidable_loss import why_abandons, why_only_copy
-from services.recovery.core.procedures.safety.single_writer import (
-    find_possible_writers,
-    why_never_writable,
-    why_second_writer,
-)
 from services.recovery.core.procedures.side_effects import (
     schedule_background_commands,
     schedule_hooks_after,
     schedule_hooks_before,
 )
-from services.recovery.core.procedures.standby import move_for_standby
-from services.recovery.core.procedures.stopped_replica import start_stopped_replica
-from services.recovery.core.procedures.switchover import run_switchover
-from services.recovery.core.procedures.upstream import reconcile_upstreams
+from services.recovery.core.safety.guards import (
+    adds_writer,
+    check_step,
+    establishes_primary,
+    find_discarded_relay_logs,
+    is_guarded,
+)
+from services.recovery.core.safety.relay_logs import why_only_copy
+from services.recovery.core.safety.single_writer import (
+    find_possible_writers,
+)
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -325,7 +328,7 @@ class RecoveryMachine:
         run = self.run
         if step.instance is None:
             return []
-        if not self._establishes_primary(step) and not everything:
+        if not establishes_primary(step, run.cluster) and not everything:
             server, read_time = run.server(step.instance), run.read_times.get(step.instance)
             if step.discards_relay_log(server):
                 return [] if read_time else [server]
@@ -368,7 +371,7 @@ class RecoveryMachine:
         server = run.server(step.instance)
         return [
             source
-            for source in run.servers(_find_discarded_relay_logs(step, server))
+            for source in run.servers(find_discarded_relay_logs(step, server))
             if source.responds
             and self._is_due(source.key)
             and why_only_copy(
@@ -379,50 +382,17 @@ class RecoveryMachine:
     def check_guards(self, step: Step) -> GuardResult | None:
         """Return a failed result if the step would break an invariant, or None if it may be executed.
 
-        The guards apply to a step that deletes a relay log, or establishes a primary. Pass the readings of
-        `find_servers_to_read` to `observe` first. If a new primary is accepted, the recovery records the possible
-        writers that were waived.
+        Pass the readings of `find_servers_to_read` to `observe` first. If a new primary is accepted, the recovery
+        records the possible writers that were waived.
         """
-        if step.instance is None or not (
-            self._establishes_primary(step) or step.discards_relay_log(self.run.server(step.instance))
-        ):
+        run = self.run
+        if step.instance is None or not is_guarded(step, server := run.server(step.instance), run.cluster):
             return None
-        if not get_command_class(step).is_guarded:
-            return None
-        situation, server, recovery = self.run.situation(), self.run.server(step.instance), self.recovery
-
-        # Without GTID, a re-point after a promotion applies the relay log to the common position first.
-        for source in _find_discarded_relay_logs(step, server) if recovery.promotion_position is None else ():
-            # The search ends at the first server that has everything, which is normally the successor.
-            servers = sorted(situation.servers, key=lambda member: member.key != recovery.successor)
-            if problem := why_only_copy(server, source, (*servers, self.run.server(source))):
-                return GuardResult.of(step, PlanRefusal.VETO, problem)
-
-        if step.enables_writes and (problem := why_closed(situation.cluster, recovery)):
-            return GuardResult.of(step, PlanRefusal.NOT_ENABLED, problem)
-
-        # If a former leader has already promoted the server, this step only completes that promotion.
-        if not self._establishes_primary(step) or self.run.was_promoted(server):
-            return None
-        writers = find_possible_writers(situation, besides=server.key)
-        if problem := why_never_writable(server) or why_second_writer(writers, automatic=situation.automatic):
-            return GuardResult.of(step, PlanRefusal.PRIMARY_NOT_UNIQUE, problem)
-        # A primary that is still writable is not compared: its replicas may have received new transactions since it was
-        # read, and it would seem to lack them.
-        promotes = get_command_class(step).promotes
-        if (promotes or not server.writable) and (
-            problem := why_abandons(situation, server, recovery.loss if promotes else None)
-        ):
-            silence_reason = describe_unreachable(server)  # If it does not respond, its transactions are unknown.
-            return GuardResult.of(
-                step, PlanRefusal.VETO, f"{server.key} {silence_reason}" if silence_reason else problem
-            )
-        self.run.update(waivers=tuple(map(str, writers)))
-        return None
-
-    def _establishes_primary(self, step: Step) -> bool:
-        """Return whether a step enables writes, or promotes a server in a cluster whose writes are closed."""
-        return step.enables_writes or (self.run.cluster.is_closed and get_command_class(step).promotes)
+        situation = run.situation()
+        refusal = check_step(step, server, self.recovery, situation, run.frozen)
+        if refusal is None and adds_writer(step, server, self.recovery, situation):
+            run.update(waivers=tuple(map(str, find_possible_writers(situation, besides=server.key))))
+        return refusal
 
     # From the procedure to commands.
 
@@ -520,14 +490,3 @@ class RecoveryMachine:
     def _start_outside_procedure(self, command: Command) -> None:
         """Start a command that already has all its arguments. The procedure does not get its result."""
         self._start_command(self._attach_intent(command, self._record_intent(command.step)))
-
-
-def _find_discarded_relay_logs(step: Step, server: Instance) -> list[InstanceKey]:
-    """Return the source of each channel whose relay log the step deletes."""
-    # With several channels, only those that the step changes count.
-    untouched_channels = step.apply(server).channels if len(server.channels) > 1 else ()
-    return [
-        channel.source
-        for channel in server.channels_in_use
-        if step.discards_relay_log(server) and channel not in untouched_channels
-    ]

@@ -28,6 +28,16 @@ from services.recovery.core.model.planned_work import DrainedServer, PlannedWork
 from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.candidates.outcome import why_no_acknowledger
+from services.recovery.core.procedures.durability.acknowledgers import describe_lost_acknowledgers
+from services.recovery.core.procedures.durability.degradation import find_replicas_in_service
+from services.recovery.core.procedures.durability.semi_sync import (
+    STOCK_TIMEOUT,
+    choose_semi_sync,
+    drain_suspends_stored_wait,
+    get_enforced_durability,
+    is_only_replica_drained,
+)
+from services.recovery.core.procedures.durability.startup_options import build_required_options, describe_needed_lines
 from services.recovery.core.procedures.planned_work.moves import (
     Change,
     CloseSessions,
@@ -39,18 +49,8 @@ from services.recovery.core.procedures.planned_work.moves import (
     Waiting,
 )
 from services.recovery.core.procedures.planned_work.upgrades import list_login_warnings, require_logins
-from services.recovery.core.procedures.safety.acknowledgers import describe_lost_acknowledgers
-from services.recovery.core.procedures.safety.degradation import find_replicas_in_service
-from services.recovery.core.procedures.safety.durability import (
-    STOCK_TIMEOUT,
-    choose_semi_sync,
-    drain_suspends_stored_wait,
-    get_enforced_durability,
-    has_restarted_or_changed_role,
-    is_only_replica_drained,
-)
-from services.recovery.core.procedures.safety.startup_options import build_required_options, describe_needed_lines
-from services.recovery.core.procedures.switchover import plan_switchover
+from services.recovery.core.procedures.promotion.switchover_plan import plan_switchover
+from services.recovery.core.safety.in_sync import has_restarted_or_changed_role
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
 from services.shared.narration import work

@@ -18,6 +18,9 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from services.recovery.core.model.cluster.situation import describe_unreachable, instance_of
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import Roll
+from services.recovery.core.procedures.durability.acknowledgers import describe_lost_acknowledgers
+from services.recovery.core.procedures.durability.semi_sync import get_enforced_durability
+from services.recovery.core.procedures.durability.startup_options import get_writable_option_file, is_ended_by_restart
 from services.recovery.core.procedures.planned_work import upgrades
 from services.recovery.core.procedures.planned_work.drains import (
     DrainOptions,
@@ -27,9 +30,6 @@ from services.recovery.core.procedures.planned_work.drains import (
     wait_for_acknowledgers,
 )
 from services.recovery.core.procedures.planned_work.moves import JobContext, Move, Store, Waiting
-from services.recovery.core.procedures.safety.acknowledgers import describe_lost_acknowledgers
-from services.recovery.core.procedures.safety.durability import get_enforced_durability
-from services.recovery.core.procedures.safety.startup_options import get_writable_option_file, is_ended_by_restart
 from services.shared.narration import work
 from services.shared.registry.items import moment
 from services.shared.registry.policy import Durability

@@ -18,7 +18,7 @@ from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.procedures.safety.durability import get_enforced_durability
+from services.recovery.core.procedures.durability.semi_sync import get_enforced_durability
 from services.recovery.core.rules.decision import declarations
 from services.recovery.core.rules.decision.decision import DecisionInput, Row
 from services.recovery.core.rules.decision.gates import list_closed_gates

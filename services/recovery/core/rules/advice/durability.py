@@ -9,8 +9,11 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.candidates.outcome import why_no_acknowledger
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.procedures.safety.degradation import are_received_commits_waiting, find_replicas_in_service
-from services.recovery.core.procedures.safety.durability import find_awaited_servers, why_unattainable
+from services.recovery.core.procedures.durability.degradation import (
+    are_received_commits_waiting,
+    find_replicas_in_service,
+)
+from services.recovery.core.procedures.durability.semi_sync import find_awaited_servers, why_unattainable
 from services.recovery.core.rules.advice import dry_runs, rejoin
 from services.recovery.core.rules.advice.problem import Problem
 from services.recovery.core.rules.advice.replica import advise_refused_login, advise_stopped_channel

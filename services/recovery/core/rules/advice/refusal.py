@@ -13,7 +13,6 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.procedures.candidates.outcome import ReplicaSet, predict_outcome
-from services.recovery.core.procedures.safety.loss import may_return_writable
 from services.recovery.core.rules.advice import dry_runs, outage, rejoin, split_brain
 from services.recovery.core.rules.advice.divergence import advise_verification
 from services.recovery.core.rules.advice.replica import why_not_start
@@ -23,6 +22,7 @@ from services.recovery.core.rules.decision.decision import Action, DecisionInput
 from services.recovery.core.rules.decision.earlier_recoveries import find_last_attempt
 from services.recovery.core.rules.decision.gates import build_request
 from services.recovery.core.rules.decision.registry_gates import Closed
+from services.recovery.core.safety.loss import may_return_writable
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,

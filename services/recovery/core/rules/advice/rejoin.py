@@ -13,7 +13,8 @@ from services.recovery.core.model.servers.commit_times import why_cannot_match
 from services.recovery.core.model.servers.positions import build_salvage_statements
 from services.recovery.core.model.servers.replicate_from import find_id_twin
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.rebuild import (
+from services.recovery.core.procedures.changes.upstream import why_upstream_stays
+from services.recovery.core.procedures.repair.rebuild import (
     commits_prevent_copy,
     may_use_agents,
     needs_backup,
@@ -21,12 +22,11 @@ from services.recovery.core.procedures.rebuild import (
     uses_clone_plugin,
     why_no_agent_copy,
 )
-from services.recovery.core.procedures.rejoin import why_data_differs, why_not_attach
-from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.procedures.upstream import why_upstream_stays
+from services.recovery.core.procedures.repair.rejoin import why_data_differs, why_not_attach
 from services.recovery.core.rules.advice import dry_runs
 from services.recovery.core.rules.advice.upstream import advise_accepting_upstream
 from services.recovery.core.rules.decision.decision import DecisionInput
+from services.recovery.core.safety.relay_logs import why_only_copy
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,

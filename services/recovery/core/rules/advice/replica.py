@@ -5,12 +5,12 @@ from typing import Final
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.servers.replicate_from import find_id_twin
-from services.recovery.core.procedures.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.rules.advice import dry_runs, rejoin
 from services.recovery.core.rules.advice.password import advise_new_password
 from services.recovery.core.rules.advice.problem import Problem, find_reported_channel, is_primary
 from services.recovery.core.rules.decision import evidence
 from services.recovery.core.rules.decision.decision import DecisionInput
+from services.recovery.core.safety.relay_logs import why_only_copy
 from services.shared.advice.advice import NO_ADVICE, Advice, StopClients, WaitUntil, by_hand
 from services.shared.advice.login import account_remedy, may_have_old_password
 from services.shared.advice.replication import (

@@ -3,7 +3,7 @@
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.servers.option_files import advise_rolling_restart
-from services.recovery.core.procedures.safety.startup_options import get_writable_option_file
+from services.recovery.core.procedures.durability.startup_options import get_writable_option_file
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.topology.instance import Instance
 

@@ -17,8 +17,8 @@ from services.recovery.core.model.plan import Loss, LossState, RivalTransactions
 from services.recovery.core.model.servers.positions import has_applied_relay_log
 from services.recovery.core.model.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.safety.single_writer import why_never_writable
 from services.recovery.core.rules.decision.notes import as_primary, renew_record
+from services.recovery.core.safety.single_writer import why_never_writable
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.extra_transactions import Has, Unknown, compare
 from services.shared.replication.upstreams import channel_of, described, options_of, why_immovable, written_by

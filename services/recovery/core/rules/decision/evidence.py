@@ -6,14 +6,14 @@ from services.recovery.core.model.cluster.member import Member
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.servers.positions import get_received
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.safety.no_avoidable_loss import (
+from services.recovery.core.rules.decision.decision import DecisionInput
+from services.recovery.core.safety.no_avoidable_loss import (
     find_abandoned,
     find_complete_original,
     find_kept_by_replaced,
     find_lost_in_setback,
     is_connected_to_current_process,
 )
-from services.recovery.core.rules.decision.decision import DecisionInput
 from services.shared.mysql.extra_transactions import why_cannot_catch_up
 from services.shared.registry.policy import LossRule
 from services.shared.topology.findings import FindingKind

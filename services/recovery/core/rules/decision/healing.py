@@ -15,7 +15,7 @@ from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.safety.actual_loss import (
+from services.recovery.core.safety.actual_loss import (
     has_lost_only_unacknowledged,
     list_later,
     with_actual_loss,

@@ -39,9 +39,9 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.model.steps.catalogue import get_command_class
 from services.recovery.core.model.steps.restore import restore_steps
 from services.recovery.core.procedures.changes.procedure import has_left_only_a_stop
-from services.recovery.core.procedures.discarded_gtids import get_gtids_discarded_by_copy
+from services.recovery.core.procedures.repair.discarded_gtids import get_gtids_discarded_by_copy
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.procedures.safety.unacknowledged import find_unacknowledged_at_fence
+from services.recovery.core.safety.unacknowledged import find_unacknowledged_at_fence
 from services.shared.mysql.extra_transactions import Same, Unknown, compare, why_cannot_catch_up
 from services.shared.topology.drift import Cause, Drift, Drifts
 from services.shared.topology.instance import Instance

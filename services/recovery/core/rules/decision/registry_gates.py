@@ -24,8 +24,8 @@ from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, F
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.core.procedures.safety.other_groups import END_OTHER_GROUP
 from services.recovery.core.rules.decision.declarations import declare_resume
+from services.recovery.core.safety.other_groups import END_OTHER_GROUP
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import Registry, Scope, author, end_of, moment
 from services.shared.registry.policy import FIELDS, Mode, Policy, WithoutObservers, field_text, option_name, value_text

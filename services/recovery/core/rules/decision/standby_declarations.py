@@ -11,9 +11,10 @@ from services.recovery.core.model.cluster.drift import drift_of
 from services.recovery.core.model.cluster.situation import describe_unreachable
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, RecordUpdate
+from services.recovery.core.model.servers.replicas import why_no_gtid
 from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
-from services.recovery.core.procedures.candidates.eligibility import why_no_gtid, why_no_source
-from services.recovery.core.procedures.rebuild import get_rebuild_sort_key
+from services.recovery.core.procedures.candidates.eligibility import why_no_source
+from services.recovery.core.procedures.repair.rebuild import get_rebuild_sort_key
 from services.recovery.core.rules.decision.declarations import Declaration, list_branch
 from services.recovery.core.rules.decision.notes import renew_record
 from services.recovery.core.rules.decision.standbys import find_roots

@@ -19,7 +19,7 @@ from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.candidates.eligibility import why_no_source
-from services.recovery.core.procedures.safety.durability import applier_waits_forever
+from services.recovery.core.procedures.durability.semi_sync import applier_waits_forever
 from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row
 from services.shared.registry.policy import Mode
 from services.shared.topology.instance import Instance

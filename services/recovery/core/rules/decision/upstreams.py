@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from copy import replace
 
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.upstream import upstream_steps
+from services.recovery.core.procedures.changes.upstream import upstream_steps
 from services.recovery.core.rules.decision.decision import Action, DecisionInput, Row
 from services.shared.replication.upstreams import channel_of, options_of
 from services.shared.topology.channel import Upstream, UpstreamState

@@ -9,7 +9,7 @@ import pytest
 from services.recovery.core.model.cluster.situation import Situation
 from services.recovery.core.model.plan import CandidateVerdict, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
-from services.recovery.core.procedures.planning import choose_kind_if_dead
+from services.recovery.core.procedures.engine.planning import choose_kind_if_dead
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, PromotionRule

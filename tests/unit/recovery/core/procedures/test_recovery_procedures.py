@@ -26,7 +26,7 @@ from services.recovery.core.model.step import (
 )
 from services.recovery.core.model.steps.command import Command
 from services.recovery.core.procedures.engine.machine import PROCEDURES, RecoveryMachine
-from services.recovery.core.procedures.planning import plan_recovery
+from services.recovery.core.procedures.engine.planning import plan_recovery
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
 from services.shared.registry.policy import Durability, LossRule, Policy
 from services.shared.topology.channel import ThreadState

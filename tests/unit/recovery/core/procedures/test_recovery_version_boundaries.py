@@ -3,8 +3,8 @@
 import pytest
 
 from services.recovery.core.model.cluster.situation import Situation
-from services.recovery.core.procedures.rebuild import uses_clone_plugin
-from services.recovery.core.procedures.safety.default_durability import find_obstacle
+from services.recovery.core.procedures.durability.default import find_obstacle
+from services.recovery.core.procedures.repair.rebuild import uses_clone_plugin
 from services.shared.advice.login import missing_tls_remedy
 from services.shared.mysql.dialect import Dialect
 from services.shared.registry.policy import DEFAULT_POLICY

@@ -16,7 +16,7 @@ from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, R
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, ReplacedPrimary, StopCause
 from services.recovery.core.model.step import STOP_PENDING, RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.steps.reconnect import reconnect_step
-from services.recovery.core.procedures.safety.durability import FOREVER
+from services.recovery.core.procedures.durability.semi_sync import FOREVER
 from services.recovery.core.rules import decide
 from services.recovery.core.rules.decision.decision import Decision, Row
 from services.recovery.core.rules.decision.declarations import declare_resume

@@ -8,7 +8,7 @@ import pytest
 
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.candidates.eligibility import check_loss
+from services.recovery.core.safety.loss_rule import check_loss
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.topologies import ACKER, READ, SEEN, SEMI_SYNC, entry, key, planned, primary, replica

@@ -10,10 +10,10 @@ from services.recovery.core.model.binary_logs import LogDisk, LogFile, RunningCo
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
 from services.recovery.core.model.operations import PurgeBinaryLogs
 from services.recovery.core.model.servers.record import ClusterRecord
-from services.recovery.core.procedures.batches import count_batch_files
 from services.recovery.core.procedures.changes.context import ChangeContext, ServerDetails
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.procedures.safety.binary_logs import estimate_growth
+from services.recovery.core.procedures.changes.purge_policy import estimate_growth
+from services.recovery.core.procedures.repair.batches import count_batch_files
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance, ReportedReplica

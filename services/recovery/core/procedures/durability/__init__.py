@@ -1,0 +1,1 @@
+"""Keeps the settings that make commits durable: semi-sync, its degradation, and the flushes. Pure."""

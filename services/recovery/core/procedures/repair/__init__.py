@@ -1,0 +1,1 @@
+"""Brings a server back into service without a promotion. Pure."""
