@@ -10,14 +10,13 @@ from typing import TYPE_CHECKING
 from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc
 from primacy.topology.v1 import topology_pb2
 
-from services.shared.group_version import GroupVersion
 from services.shared.runtime.config.nodes import Service
 
 if TYPE_CHECKING:
     from lab.nodes.suite import SuiteNode
 
 
-async def record_read_only_starts(node: SuiteNode, *, is_new_group: bool) -> bool:
+async def record_read_only_starts(node: SuiteNode) -> bool:
     """Record that each such primary will start read-only; return False if that must be repeated."""
     instances = await node.instances()
     servers = {
@@ -32,8 +31,6 @@ async def record_read_only_starts(node: SuiteNode, *, is_new_group: bool) -> boo
     records = (await anext(aiter(watch))).changed
     watch.cancel()
     status = await node.status()
-    if status.group_version < GroupVersion.V0_4:  # The record has no place for it yet.
-        return not is_new_group  # A new group raises its version within a second, and one of an older release does not.
     tokens = [lease.fencing_token for lease in status.leases if lease.name == "recovery"]
     for record in records:
         primary = next((member for member in record.members if member.role == topology_pb2.ROLE_PRIMARY), None)

@@ -425,7 +425,7 @@ class Suite:
     async def _record_starts(self, within: float) -> None:
         async def is_recorded() -> bool:
             leader = await self.leader(within=within)
-            return await record_read_only_starts(leader, is_new_group=self._checkout == REPOSITORY)
+            return await record_read_only_starts(leader)
 
         if self._records_starts:
             await eventually(is_recorded, within=within, retry_on=grpc.aio.AioRpcError, message=self.logs)

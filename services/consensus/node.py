@@ -117,7 +117,7 @@ class Node:
                 incarnation=stored.incarnation,
                 boot_id=boot_id(),
                 raft_endpoint=member.raft_endpoint,
-                group_version_min=FIRST_GROUP_VERSION,  # A node of 0.3.0 with an empty store asks for it.
+                group_version_min=FIRST_GROUP_VERSION,  # A node of 0.4.0 with an empty store asks for it.
                 group_version_max=settings.max_group_version,
             ),
             stored.group_id,

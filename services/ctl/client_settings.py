@@ -1,7 +1,6 @@
-"""The settings with which the command line calls the nodes.
+"""Reads the settings with which the command line calls the nodes.
 
-Importing pydantic takes almost as long as a whole command, and every installed node has a file. So the values are
-first checked here. `CtlSettings` is only asked about those that fail: it names the mistakes, or accepts them.
+Only the values that a call needs are parsed, so `primacy status` still works while another setting has a mistake.
 """
 
 from collections.abc import Callable, Mapping
@@ -11,16 +10,10 @@ from typing import Any, Final
 
 from services.shared.runtime.config.common import (
     check_tls_files,
-    parse_audit_target,
-    parse_exporter,
-    parse_log_level,
-    parse_metrics_exporter,
 )
 from services.shared.runtime.config.nodes import DEFAULT_ADDRESS, NodeAddress
-from services.shared.runtime.config.sources import Sources
-from services.shared.runtime.config.values import is_loopback, read_secret, split_list
-lazy from services.ctl.settings import CtlSettings
-lazy from services.shared.runtime.config.settings import load_settings
+from services.shared.runtime.config.sources import ConfigError, InvalidSettings, Sources
+from services.shared.runtime.config.values import is_loopback, read_secret
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,62 +58,53 @@ def parse_token(source: str | Path) -> str:
     return token
 
 
-def _text(value: object) -> str:
-    if not isinstance(value, str):
-        raise TypeError
-    return value
-
-
-def _flag(value: object) -> None:
-    if value not in (True, False, "true", "false"):
-        raise TypeError
-
-
-def _list(value: object) -> None:
-    if not isinstance(value, list):  # A variable may have JSON.
-        raise TypeError
-    split_list(value)
-
-
-CHECKS: Final[Mapping[str, Callable[[Any], object]]] = {
-    **dict.fromkeys(("node", "site", "bind", "store_url", "trace_url"), _text),
-    **dict.fromkeys(("allow_plaintext", "metrics"), _flag),
-    **dict.fromkeys(("data_dir", "tls.cert_file", "tls.key_file", "tls.ca_file"), Path),
-    "address": lambda value: NodeAddress.parse(str(value)),
-    "log_level": parse_log_level,
-    "tls.node_names": _list,
-    "audit_log": parse_audit_target,
-    "metrics_exporter": parse_metrics_exporter,
-    "spans_exporter": parse_exporter,
-    "ctl.token": lambda value: parse_token(_text(value)),
-    "ctl.token_file": lambda value: parse_token(Path(value)),
+_PARSERS: Final[Mapping[str, Callable[[str], Any]]] = {
+    "address": NodeAddress.parse,
+    "bind": str,
+    "trace_url": str,
+    "tls.ca_file": Path,
+    "tls.key_file": Path,
+    "tls.cert_file": Path,
+    "ctl.token": parse_token,
+    "ctl.token_file": lambda path: parse_token(Path(path)),
 }
-"""By the key of each setting. A check raises `ValueError` or `TypeError` for all that `CtlSettings` might refuse."""
-_KEYS: Final = {key.removeprefix("ctl.").replace(".", "_"): key for key in CHECKS}
 _TLS_FILES: Final = ("tls_ca_file", "tls_key_file", "tls_cert_file")
+_OTHER_KEYS: Final = (
+    *("node", "site", "data_dir", "store_url", "allow_plaintext", "tls.node_names"),
+    *("log_level", "audit_log", "metrics", "metrics_exporter", "spans_exporter"),
+)
+KEYS: Final = {key.removeprefix("ctl.").replace(".", "_"): key for key in (*_PARSERS, *_OTHER_KEYS)}
+"""The keys of `CtlSettings`, by the name of their field. Any other key is a misspelling."""
 
 
 def read_client_settings(environ: Mapping[str, str]) -> ClientSettings:
     """Return the settings in the file and the variables; if there are mistakes, print them and exit with code 78."""
-    if not passes_checks(environ):
-        load_settings(CtlSettings, environ)
-    values = {name: given.value for name, given in Sources("ctl", _KEYS, environ).given.items()}
-    token_file = Path(values["token_file"]) if "token_file" in values else ""
+    try:
+        values = _parse_values(Sources("ctl", KEYS, environ))
+    except InvalidSettings as invalid:
+        invalid.exit()
     return ClientSettings(
-        address=NodeAddress.parse(str(values.get("address", DEFAULT_ADDRESS))),
+        address=values.get("address", DEFAULT_ADDRESS),
         bind=values.get("bind", ""),
-        tls_files=tuple(Path(values[name]) for name in _TLS_FILES if name in values),
-        token=parse_token(values.get("token", "")) or parse_token(token_file),
+        tls_files=tuple(values[name] for name in _TLS_FILES if name in values),
+        token=values.get("token") or values.get("token_file", ""),
         trace_url=values.get("trace_url", ""),
     )
 
 
-def passes_checks(environ: Mapping[str, str]) -> bool:
-    """Return whether the settings certainly have no mistake."""
+def _parse_values(sources: Sources) -> dict[str, Any]:
+    values, mistakes = {}, [*sources.mistakes, *sources.find_unusable_files()]
+    for name, given in sources.given.items():
+        try:
+            if parse := _PARSERS.get(KEYS[name]):
+                values[name] = parse(str(given.value))
+        except ValueError as error:
+            mistakes.append(ConfigError(given.place, given.key, str(error)))
     try:
-        sources = Sources("ctl", _KEYS, environ)
-        values: dict[str, Any] = {name: CHECKS[_KEYS[name]](given.value) for name, given in sources.given.items()}
         check_tls_files(*map(values.get, _TLS_FILES))
-    except ValueError, TypeError:
-        return False
-    return not sources.mistakes and not any(sources.find_unusable_files())
+    except ValueError as error:
+        given = next(sources.given[name] for name in _TLS_FILES if name in values)
+        mistakes.append(ConfigError(given.place, "tls", str(error)))
+    if mistakes:
+        raise InvalidSettings(mistakes)
+    return values

@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, Protocol, Self
 
 from google.protobuf.message import Message
+lazy from google.protobuf.json_format import MessageToDict
 
 from services.shared.wording import escape_controls
-lazy from services.ctl.message_json import as_json
 
 
 class OutputFormat(enum.StrEnum):
@@ -24,14 +24,17 @@ class OutputFormat(enum.StrEnum):
 
 
 def json_line(value: Message | Mapping[str, Any]) -> str:
-    """Return a JSON object on one line; mappings and lists may contain messages and dataclasses."""
+    """Return a JSON object on one line; mappings and lists may contain messages and dataclasses.
+
+    A message has the names of its proto, and also the fields with default values.
+    """
     return escape_controls(json.dumps(_plain(value), ensure_ascii=False))
 
 
 def _plain(value: Any) -> Any:
     match value:
         case Message():
-            return as_json(value)
+            return MessageToDict(value, preserving_proto_field_name=True, always_print_fields_with_no_presence=True)
         case Mapping():
             return {str(key): _plain(item) for key, item in value.items()}
         case str():

@@ -31,7 +31,6 @@ from services.recovery.execute.accounts import Credentials, ReplicationAccount, 
 from services.recovery.execute.mysql.admission import HostAdmission
 from services.recovery.execute.mysql.claims import GroupClaims
 from services.recovery.execute.mysql.commit_watch import CommitWatch
-from services.recovery.execute.mysql.logins import LoginChecks
 from services.recovery.execute.mysql.provision import provision
 from services.recovery.execute.mysql.reserve import ReserveExecutor, ReserveSessions
 from services.recovery.execute.mysql.upstream_logins import UpstreamLogins
@@ -44,6 +43,7 @@ from services.recovery.integrations.publish.stores import (
     StoreAccess,
 )
 from services.recovery.jobs.verify.comparer import MysqlComparer
+from services.recovery.login_checks import LoginChecks
 from services.recovery.ports import Executor
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.connect import ConnectionSettings, KeyPins

@@ -376,7 +376,9 @@ class _Parts:
         self.incidents = IncidentKeeper(state, self.health, StoredIncidents(channels.consensus))
         self.events = EventLog(state, self.health.clusters, lambda: self.health.fleet, lambda: self.feeds.has_quorum)
         add_health_gauges(meter, state, lambda: self.health.fleet, self.health.clusters.values)
-        make_gauges(meter, lambda: self.stores.right, lambda: state.open_count, lambda: len(self.app.known_blocked))
+        make_gauges(
+            meter, lambda: self.stores.right, lambda: state.journal.open_count, lambda: len(self.app.known_blocked)
+        )
 
     def _make_jobs(self) -> None:
         ports, app, consensus, keys = self.ports, self.app, self.consensus, self.keys
@@ -417,7 +419,7 @@ class _Parts:
 
     def _list_events(self) -> Iterable[Notification]:
         return current_events(
-            [record.recovery for record in self.state.records.values()],
+            [record.recovery for record in self.state.journal.records.values()],
             self.incidents.current.values() if self.incidents.leads else (),
             lambda cluster_id: cooldown_of(self.policies.policy(cluster_id)),
             utc_now(),

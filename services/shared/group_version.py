@@ -27,6 +27,6 @@ class GroupVersion(IntEnum):
 
 FIRST_GROUP_VERSION: Final[int] = min(GroupVersion).value
 """The version of a log until an entry raises it. Stores, logs and backups of all versions from this one on are read."""
-MIN_GROUP_VERSION: Final[int] = GroupVersion.V0_3.value
+MIN_GROUP_VERSION: Final[int] = GroupVersion.V0_4.value
 """Every group uses at least this version, whatever its log says. Nodes that do not support it are refused."""
 MAX_GROUP_VERSION: Final[int] = max(GroupVersion).value

@@ -9,17 +9,27 @@ import inspect
 import os
 import sys
 from collections.abc import Iterator
+from itertools import chain
 from types import ModuleType
 from typing import Final
 
 import pytest
 
-from services.recovery.core.safety import no_avoidable_loss, single_writer
+from services.recovery.core.model.servers import missing
+from services.recovery.core.safety import loss_rule, no_avoidable_loss, relay_logs, single_writer
 
 BARE_PYTEST: Final = [
     "-x", "--noconftest", "--disable-plugin-autoload", "--assert=plain", "--tb=no", "-c", os.devnull,
     "--rootdir=.", "-p", "no:cacheprovider",
 ]  # fmt: skip
+_GUARDS: Final = {
+    single_writer: "",
+    no_avoidable_loss: "",
+    relay_logs: "",
+    missing: "find_missing find_missing_on_mariadb find_executed_of_same_history",
+    loss_rule: "why_wait_for_replicas _may_have_more",
+}
+"""The functions of each module that are broken; empty = all. The simulator's mutants are in the others."""
 _EQUIVALENT: Final = (
     "`not missing_gtids` is False",
     "`not (donor.executed_gtids - target.executed_gtids).or_empty()` is False",
@@ -27,7 +37,7 @@ _EQUIVALENT: Final = (
 """Mutations that change no result: of shortcuts for speed."""
 
 
-def mutations(tree: ast.Module) -> Iterator[str]:
+def mutations(tree: ast.AST) -> Iterator[str]:
     """Change a module in place, one clause at a time; yield the description of each change while it is in effect."""
     for node in list(ast.walk(tree)):
         if isinstance(node, ast.If | ast.IfExp):
@@ -62,10 +72,11 @@ def run_tests(module: ModuleType, tree: ast.Module) -> int:
 
 def main() -> int:
     count, survivors = 0, 0
-    for module in (single_writer, no_avoidable_loss):
+    for module, names in _GUARDS.items():
         tree = ast.parse(inspect.getsource(module))
         assert run_tests(module, tree) == pytest.ExitCode.OK, "the tests fail without a mutation"
-        for mutation in mutations(tree):
+        functions = [node for node in tree.body if not names or getattr(node, "name", "-") in names.split()]
+        for mutation in chain.from_iterable(map(mutations, functions)):
             if mutation.endswith(_EQUIVALENT):
                 continue
             count += 1

@@ -304,6 +304,23 @@ _OUTDATED_PROOFS: Final = (
 """Ways to trust a proof by semi-sync that has been interrupted."""
 MUTANTS: Final = (*_WRONG_ORDERS, *_OUTDATED_PROOFS, *_OF_THE_JUDGE, *_OF_A_READER, *_OF_A_SECOND_READER, *_FORMER)
 
+_PLANNER: Final = f"{_CORE}.procedures.promotion.failover_plan:_plan_promotion_of"
+OF_THE_PLANNER: Final = (
+    Mutant(
+        "planner-takes-unknown-loss-for-none",
+        _PLANNER,
+        "estimate_loss(situation, successor, chosen.gtids)",
+        "replace(stated := estimate_loss(situation, successor, chosen.gtids), state=type(stated.state).PROVEN_NONE)",
+    ),
+    Mutant("planner-accepts-any-loss", _PLANNER, "check_failover_loss(situation, successor, loss)", "None"),
+)
+"""Faults that the guard must render harmless; `test_simulation.py` checks that."""
+BLIND_GUARD: Final = Mutant(
+    "blind-guard",
+    f"{_CORE}.safety.guards:_why_loss_forbidden",
+    "successor = _as_replica(successor, frozen)",
+    'return ""',
+)
 
 SEEDS: Final = Path(__file__).with_name("mutant_seeds.json")
 """The seed that has revealed each mutant. One that is not listed is a known gap of the simulator."""

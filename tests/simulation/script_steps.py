@@ -45,7 +45,11 @@ def drift(fleet: Fleet) -> dict[str, list[Cause]]:
 
 
 def recoveries(fleet: Fleet, kind: RecoveryKind) -> list[Recovery]:
-    return [record.recovery for record in recovery_node(fleet).state.records.values() if record.recovery.kind is kind]
+    return [
+        record.recovery
+        for record in recovery_node(fleet).state.journal.records.values()
+        if record.recovery.kind is kind
+    ]
 
 
 async def wait(fleet: Fleet, length_s: float) -> None:

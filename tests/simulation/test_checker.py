@@ -137,7 +137,7 @@ def test_a_loss_that_names_only_transactions_of_the_successor_is_false(flavor: F
 
     function = "services.recovery.core.safety.loss:_compute_loss"
     with Mutant(
-        "all-is-lost", function, "    doubt = _why", "    lost_gtids = successor_gtids\n    doubt = _why"
+        "all-is-lost", function, "    doubt = _why", "    lost_gtids = promotion.gtids\n    doubt = _why"
     ).applied():
         outcome = play(Scenario(1, Layout("three", flavor=flavor), node_count=1), script=script)
 

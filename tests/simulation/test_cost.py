@@ -96,7 +96,7 @@ def test_journal_holds_a_switchover_within_its_budget_of_objects() -> None:
             for primary, successor in permutations(("p.dc1:3306", "r1.dc2:3306")):
                 await succeed(fleet, f"switchover {primary} --to {successor}")
                 await wait(fleet, 1)
-            counts.append(_count_objects(node.recovery.app.node.state.records))
+            counts.append(_count_objects(node.recovery.app.node.state.journal.records))
         assert (counts[1] - counts[0]) / 2 <= 150, "a node keeps 1,000 of them"
 
     run(script, THREE, node_count=1)

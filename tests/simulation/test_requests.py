@@ -102,7 +102,11 @@ def test_request_waits_for_housekeeping_only_once(kind: str) -> None:
         assert service.app._recoveries.start(cluster.cluster_id, partial(asyncio.sleep, 3 * HOUSEKEEPING_S))
         change = ChangeRequest(ChangeKind.STOP_REPLICATION, server, owner="ann")
         with pytest.raises(RecoveryOpen):
-            await (requests.change(change) if kind == "change" else requests.start_rebuild(server, "", "", "ann"))
+            await (
+                requests.changes.change(change)
+                if kind == "change"
+                else requests.attachments.start_rebuild(server, "", "", "ann")
+            )
         waits_s.append(fleet.world.now_s - start_s)
 
     async def script(fleet: Fleet) -> None:
@@ -131,7 +135,7 @@ def test_command_follows_the_mode_of_its_cluster(command: str, of_fleet: str, of
             assert "`advise`" in workstation.refusal
             state = recovery_node(fleet).state
             assert not state.primaries[cluster.cluster_id].planned_work.drained
-            assert not state.records
+            assert not state.journal.records
 
     run(script, THREE, node_count=1)
 

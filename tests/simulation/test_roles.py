@@ -83,7 +83,7 @@ async def evict_journal(fleet: Fleet) -> None:
     await asyncio.gather(*(process.spawn(fill()) for _ in range(_AT_ONCE)))
     await wait(fleet, 2)  # A member that has not stored the last entries would start with the old records.
     await restart_nodes(fleet)
-    assert not recovery_node(fleet).state.history_of(fleet.clusters[0].cluster_id)
+    assert not recovery_node(fleet).state.journal.history_of(fleet.clusters[0].cluster_id)
 
 
 def assert_whole(fleet: Fleet, primaries: Collection[Server]) -> None:
@@ -616,7 +616,7 @@ async def assert_closed(fleet: Fleet, primaries: Collection[Server]) -> None:
     assert list(cluster.defects()) == [f"{cluster.published} commits no writes"]
     assert (health.verdict, health.closure.reason) == (health_pb2.VERDICT_HEALTHY, "moved"), health.story
     assert health.story.now.startswith("writes are disabled by")
-    assert not recovery_node(fleet).state.open_records()
+    assert not recovery_node(fleet).state.journal.open_records()
 
 
 async def open_writes(fleet: Fleet) -> None:

@@ -7,7 +7,8 @@ import sys
 
 import pytest
 
-from tests.simulation.mutants import MUTANTS, SEEDS
+from tests.faults.claims import Violation
+from tests.simulation.mutants import BLIND_GUARD, MUTANTS, OF_THE_PLANNER, SEEDS
 from tests.simulation.mutation import Mutant, Reach, Watch
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Day, Family, draw
@@ -55,6 +56,20 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
 @pytest.mark.quick
 def test_each_recorded_seed_belongs_to_a_mutant() -> None:
     assert json.loads(SEEDS.read_text()).keys() <= {mutant.name for mutant in MUTANTS}
+
+
+@pytest.mark.parametrize("mutant", OF_THE_PLANNER, ids=lambda mutant: mutant.name)
+def test_the_guard_refuses_what_a_faulty_planner_allows(mutant: Mutant) -> None:
+    losses = {Violation.LOSS_BEYOND_POLICY, Violation.FALSE_NO_LOSS}
+    scenario = draw(json.loads(SEEDS.read_text())["lossless-accepts-unknown"], day=Day.SCRIPTED)
+
+    with mutant.applied():
+        guarded = play(scenario)
+        with BLIND_GUARD.applied():
+            unguarded = play(scenario)
+
+    assert losses & unguarded.violations.keys(), "the round shows the fault"
+    assert not losses & guarded.violations.keys(), guarded.report()
 
 
 def test_a_watch_changes_no_round_and_sees_which_mutants_would() -> None:

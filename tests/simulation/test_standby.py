@@ -94,7 +94,7 @@ def test_a_change_of_region_survives_the_loss_of_the_leader(step_count: int) -> 
 
         def has_ended_steps() -> bool:
             assert leader.recovery is not None
-            records = leader.recovery.app.node.state.records.values()
+            records = leader.recovery.app.node.state.journal.records.values()
             own = [record.recovery for record in records if record.recovery.options is not None]
             return bool(own) and sum(step.state.ended for step in own[0].steps) >= step_count
 

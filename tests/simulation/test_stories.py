@@ -377,7 +377,7 @@ def test_roles_from_before_a_promotion_are_not_told_as_a_second_writer(is_planne
         health.CopyFrom(health_of(fleet))
         cluster, history = (
             node.cluster(health.cluster_id),
-            node.state.history_of(health.cluster_id),
+            node.state.journal.history_of(health.cluster_id),
         )
         facts = ClusterFacts(cluster, cluster.policy, history, (), utc_now())
         (writable,) = (cause for cause in health.conditions if cause.type == cause.TYPE_WRITABLE)

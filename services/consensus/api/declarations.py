@@ -34,7 +34,6 @@ async def write_declarations(app: ConsensusApp, request: pb.WriteDeclarationsReq
         raise refusal
     if not request.items and not request.updates:
         return pb.WriteDeclarationsResponse()
-    GroupVersion.V0_4.require(app.loop.machine.group.version, "a fleet file")
     # Thousands of items take longer than a heartbeat may be late.
     command, refusals = await in_thread(check_items, command, request, registry.copy())
     if not refusals and not request.validate_only:

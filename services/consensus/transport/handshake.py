@@ -199,5 +199,5 @@ class Handshake:
         if not oldest <= spoken <= newest:
             problem = f"the group uses version {spoken}, but member {hello.member_id} supports only {oldest}..{newest}"
             if newest < MIN_GROUP_VERSION:
-                problem += ": it runs primacy 0.2.0 or older; upgrade it"
+                problem += ": it runs primacy 0.3.0 or older; upgrade it"
             raise VersionMismatch(problem, spoken)

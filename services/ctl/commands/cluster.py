@@ -96,7 +96,7 @@ async def resume(
         cluster=cluster, accept_loss=accept_loss, owner=requester(), reason=reason, validate_only=plan
     )
     call = CLUSTERS.call(lambda stub: stub.ResumeCluster, request)
-    await confirm_plan(session, call, _IMPACT, skip=accept_loss or plan, may_lose_data=False)
+    await confirm_plan(session, call, _IMPACT, skip=accept_loss or plan)
     await _declare(session, request)
 
 
@@ -149,7 +149,7 @@ async def adopt(
     )
     request.expected_epoch = await expected_epoch(session.suite, request.instance, expect_epoch)
     call = CLUSTERS.call(lambda stub: stub.AdoptPrimary, request)
-    await confirm_plan(session, call, _IMPACT, skip=accept_loss or plan, may_lose_data=False)
+    await confirm_plan(session, call, _IMPACT, skip=accept_loss or plan)
     await _declare(session, request)
 
 

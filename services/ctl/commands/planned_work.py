@@ -154,7 +154,7 @@ async def drain(
         validate_only=plan,
     )
     work, call = _Work(session, wait_timeout), PLANNED_WORK.call(lambda stub: stub.Drain, request)
-    await confirm_plan(session, call, _IMPACT, skip=plan, may_lose_data=False)
+    await confirm_plan(session, call, _IMPACT, skip=plan)
     await work.complete(request, f"{instance or host or site} is drained, and may be stopped")
 
 
@@ -241,7 +241,7 @@ async def roll(
         validate_only=plan,
     )
     call = PLANNED_WORK.call(lambda stub: stub.Roll, request)
-    await confirm_plan(session, call, _IMPACT, skip=plan, may_lose_data=False)
+    await confirm_plan(session, call, _IMPACT, skip=plan)
     with continues(_REPEAT):
         while (response := await work.until_idle(request)).ready:
             count = f"{len(response.roll.finished) + 1} of {len(response.roll.finished) + len(response.roll.remaining)}"

@@ -279,7 +279,7 @@ async def rejoin(
         return await show_plan(session, request.instance, "rejoin", full=full)
     request.expected_epoch = await expected_epoch(session.suite, request.instance, expect_epoch)
     call = RECOVERY.call(lambda stub: stub.StartRejoin, request)
-    await confirm_plan(session, call, attrgetter("plan.impact"), skip=bool(request_id), may_lose_data=False)
+    await confirm_plan(session, call, attrgetter("plan.impact"), skip=bool(request_id))
     answer = await session.suite.leader(call)
     return await _show(session, answer, request.expected_epoch, limit_s if wait else None, full=full)
 

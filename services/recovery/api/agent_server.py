@@ -400,7 +400,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         )
 
     def _is_failing_over(self, server: InstanceKey) -> bool:
-        recoveries = (record.recovery for record in self._node().state.open_records())
+        recoveries = (record.recovery for record in self._node().state.journal.open_records())
         return any(recovery.failed == server and recovery.kind.begins_with_freeze for recovery in recoveries)
 
     def _assignments(self, stream: _Stream) -> Iterator[tuple[int, pb.Assignment]]:

@@ -80,7 +80,7 @@ class IncidentServicer(incident_pb2_grpc.IncidentServiceServicer):
     def _complete(self, stored: pb.Incident, now: datetime) -> pb.Incident:
         incident = with_sums(stored, now)
         if incident.loss:  # A former primary may have returned since, and shown what was lost.
-            add_loss(incident, self._state.history_of(incident.cluster_id))
+            add_loss(incident, self._state.journal.history_of(incident.cluster_id))
         return incident
 
 

@@ -22,7 +22,7 @@ from primacy.recovery.v1 import topology_pb2_grpc as topology_pb_grpc
 from services.recovery.api.actions import list_actions
 from services.recovery.clients.routers import RouterChecks
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.controller.requests import Requests
+from services.recovery.controller.requests.handlers import Requests
 from services.recovery.core.model import errors
 from services.recovery.core.model.change import ChangeRefused, NothingToChange
 from services.recovery.core.model.plan import LossState
@@ -33,7 +33,6 @@ from services.recovery.core.rules.decision.attempts import Attempt, RecoveryFilt
 from services.recovery.export.errors import ExportFailed, ExportUnknown
 from services.recovery.integrations.notifications.targets import Target
 from services.recovery.messages import convert, convert_requests
-from services.shared.group_version import GroupVersion
 from services.shared.mapping import duration_from_proto, time_to_proto
 from services.shared.narration.impact import require_confirmed
 from services.shared.narration.plans import describe_acknowledgement, describe_cancellation, describe_goal_reached
@@ -148,11 +147,11 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         if kind is RecoveryKind.RECONCILE:
             durability = values_of(Policy(durability=request.durability)).get("durability")
             delay = duration_from_proto(request.degrade_after) if request.HasField("degrade_after") else None
-            plan = await self._app.requests.plan_durability(failed, durability, delay)
+            plan = await self._app.requests.durability.plan_durability(failed, durability, delay)
         elif kind is RecoveryKind.REJOIN and successor is None:
             return pb.PlanResponse(plan=await self._plan_rejoin(failed))
         else:
-            plan = await self._app.requests.plan(failed, kind, successor)
+            plan = await self._app.requests.findings.plan(failed, kind, successor)
         return pb.PlanResponse(plan=convert.plan_to_proto(plan))
 
     async def StartRecovery(self, request: pb.StartRecoveryRequest, context: Any) -> pb.StartRecoveryResponse:
@@ -161,12 +160,14 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         timeout = convert_requests.timeout_from_proto(request)
         options = RecoveryOptions(catch_up_timeout=timeout, reason=given["reason"], skip_hooks=request.skip_hooks)
         if request.validate_only:
-            self._require_lease_for_dry_run()
-            _, plan = await self._app.requests.plan_for_finding(failed, options)
+            self._app.node.require_lease()
+            _, plan = await self._app.requests.findings.plan_for_finding(failed, options)
             return pb.StartRecoveryResponse(plan=convert.plan_to_proto(plan))
         expected = convert_requests.precondition_from_request(request)
         with self._noting("StartRecovery", given["owner"], instance=failed):
-            recovery = await self._app.requests.start(failed, given["request_id"], options, given["owner"], expected)
+            recovery = await self._app.requests.findings.start(
+                failed, given["request_id"], options, given["owner"], expected
+            )
         return pb.StartRecoveryResponse(recovery=convert.recovery_to_proto(recovery))
 
     async def StartFailover(self, request: pb.StartFailoverRequest, context: Any) -> pb.StartFailoverResponse:
@@ -181,7 +182,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
             return pb.StartRejoinResponse(plan=await self._plan_rejoin(instance))
         try:
             with self._noting("StartRejoin", given["owner"], instance=instance):
-                recovery = await requests.start_rejoin(
+                recovery = await requests.attachments.start_rejoin(
                     instance, given["request_id"], given["owner"], expected, given["reason"]
                 )
         except errors.GoalReached as reached:
@@ -190,7 +191,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
 
     async def _plan_rejoin(self, instance: InstanceKey) -> pb.Plan:
         try:
-            return convert.plan_to_proto(await self._app.requests.plan_rejoin(instance))
+            return convert.plan_to_proto(await self._app.requests.attachments.plan_rejoin(instance))
         except errors.GoalReached as reached:
             return _plan_nothing(RecoveryKind.REJOIN, reached)
 
@@ -198,11 +199,13 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         given = convert_requests.fields_from_request(request, "instance")
         instance, requests = given["instance"], self._app.requests
         if request.validate_only:
-            plan = await requests.plan_rebuild(instance, request.cluster, primary_donor=request.primary_donor)
+            plan = await requests.attachments.plan_rebuild(
+                instance, request.cluster, primary_donor=request.primary_donor
+            )
             return pb.StartRebuildResponse(plan=convert.plan_to_proto(plan))
         expected = convert_requests.precondition_from_request(request)
         with self._noting("StartRebuild", given["owner"], instance=instance):
-            recovery = await requests.start_rebuild(
+            recovery = await requests.attachments.start_rebuild(
                 instance,
                 request.cluster,
                 given["request_id"],
@@ -224,10 +227,10 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         expected = convert_requests.precondition_from_request(request)
         try:
             if request.validate_only:
-                planned = await self._app.requests.plan_on(cluster, kind, options, expected)
+                planned = await self._app.requests.promotions.plan_on(cluster, kind, options, expected)
                 return {"plan": convert.plan_to_proto(planned)}
             with self._noting(type(request).__name__.removesuffix("Request"), given["owner"], cluster=cluster):
-                recovery, plan = await self._app.requests.start_on(
+                recovery, plan = await self._app.requests.promotions.start_on(
                     cluster, kind, options, given["request_id"], given["owner"], expected
                 )
         except errors.GoalReached as reached:
@@ -249,21 +252,13 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
             self._app.note_refused(Attempt(cluster, instance, what, by, reason, str(refused), now, now))
             raise
 
-    def _require_lease_for_dry_run(self) -> None:
-        """Refer a dry run only to a leader that knows it: one of 0.3 would ignore `validate_only`, and act."""
-        try:
-            self._app.node.require_lease()
-        except NotLeader:
-            GroupVersion.V0_4.require(self._app.node.state.registry.group_version, "this dry run on a follower")
-            raise
-
     def _recovery_id(self, request: Message) -> str:
         return self._app.archive.full_id(convert_requests.fields_from_request(request, "recovery_id")["recovery_id"])
 
     async def CancelRecovery(self, request: pb.CancelRecoveryRequest, context: Any) -> pb.CancelRecoveryResponse:
         given = convert_requests.fields_from_request(request, "recovery_id")
         if request.validate_only:
-            self._require_lease_for_dry_run()
+            self._app.node.require_lease()
         else:
             self._app.node.require_lease()
         recovery = self._app.archive.recovery(self._recovery_id(request))
@@ -273,7 +268,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         impact = describe_cancellation(message, has_begun_copy=recovery.begun_copy is not None)
         if not request.validate_only:
             require_confirmed(impact, confirmed_of(request))
-            recovery = await self._app.requests.cancel(recovery.recovery_id, given["owner"], given["reason"])
+            recovery = await self._app.requests.findings.cancel(recovery.recovery_id, given["owner"], given["reason"])
         elif not may_cancel(recovery):
             raise errors.TooLateToCancel(recovery.recovery_id, "it has ended, or cannot be rolled back")
         return pb.CancelRecoveryResponse(recovery=convert.recovery_to_proto(recovery), impact=impact)
@@ -325,7 +320,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
     async def GetEpoch(self, request: pb.GetEpochRequest, context: Any) -> pb.GetEpochResponse:
         self._refer_to_leader(context)
         self._app.node.require_clusters()
-        return pb.GetEpochResponse(epoch=self._app.requests.epoch_of(request.cluster))
+        return pb.GetEpochResponse(epoch=self._app.requests.promotions.epoch_of(request.cluster))
 
     def _refer_to_leader(self, context: Any) -> None:
         """Raise `NotLeader` on a follower, whose blockers and directory may differ from the leader's."""
@@ -373,7 +368,7 @@ def _name_primary(request: pb.PlanRequest | topology_pb.ConfigureServersRequest,
     if request.cluster:
         if request.instance:
             raise InvalidField("cluster", "is given together with `instance`; give one of them")
-        request.instance, request.cluster = str(requests.primary_key(request.cluster)), ""
+        request.instance, request.cluster = str(requests.promotions.primary_key(request.cluster)), ""
 
 
 def _plan_nothing(kind: RecoveryKind, reached: errors.GoalReached) -> pb.Plan:
@@ -400,13 +395,13 @@ def topology_servicer(requests: Requests) -> topology_pb_grpc.TopologyServiceSer
             if isinstance(message, topology_pb.ConfigureServersRequest):
                 _name_primary(message, requests)
             if isinstance(message, topology_pb.EnableClusterGtidRequest):
-                request = convert_requests.gtid_request_from_proto(message, requests.primary_key)
+                request = convert_requests.gtid_request_from_proto(message, requests.promotions.primary_key)
             else:
                 request = convert_requests.change_request_from_proto(message)
             if message.validate_only:
-                return response(change=convert.change_plan_to_proto(await requests.plan_change(request)))
+                return response(change=convert.change_plan_to_proto(await requests.changes.plan_change(request)))
             try:
-                recovery = await requests.change(request, convert_requests.precondition_from_request(message))
+                recovery = await requests.changes.change(request, convert_requests.precondition_from_request(message))
             except NothingToChange as reached:
                 change = convert.change_plan_to_proto(reached.plan)
                 change.state = change.STATE_SUCCEEDED

@@ -9,8 +9,9 @@ from typing import Any, Final
 from primacy.recovery.v1 import replica_pb2 as pb
 from primacy.recovery.v1 import replica_pb2_grpc
 
+from services.recovery.controller.cluster_cache import ClusterCache
 from services.recovery.controller.policy import Policies
-from services.recovery.controller.state import ClusterCache, NodeState
+from services.recovery.controller.state import NodeState
 from services.recovery.integrations.readers import Readers
 from services.shared.replication.data_age import DEFAULT_MAX_LAG
 from services.shared.runtime.clock import until_tick_s, utc_now

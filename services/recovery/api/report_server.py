@@ -88,7 +88,7 @@ class ReportServicer(report_pb2_grpc.ReportServiceServicer, node_report_pb2_grpc
         records = CombinedRecords([own, *filter(None, fetched)], period)
         silent = sorted(name for name, record in zip(peers, fetched, strict=True) if record is None)
         response = pb.GetReportResponse(period=_to_proto(period), next_page_token=following, silent_nodes=silent)
-        if (begin_time := find_journal_begin(state.records.values())) and to_wall_us(
+        if (begin_time := find_journal_begin(state.journal.records.values())) and to_wall_us(
             begin_time
         ) // 1000 > period.begin_ms:
             response.journal_begin_time.FromDatetime(begin_time)
@@ -96,7 +96,7 @@ class ReportServicer(report_pb2_grpc.ReportServiceServicer, node_report_pb2_grpc
         for incident in await self._keeper.read_all():
             incidents[incident.cluster_id].append(incident)
         async for cluster_id in paced(page):
-            history = state.history_of(cluster_id)
+            history = state.journal.history_of(cluster_id)
             spans = with_outages(records.spans_of(cluster_id), incidents[cluster_id], history, utc_now())
             compute = partial(report_cluster, spans, history, period)
             report = await in_thread(compute) if len(history) > _LONG_HISTORY else compute()

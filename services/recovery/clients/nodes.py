@@ -211,7 +211,7 @@ class GroupWatch:
     def _list_orders(self) -> list[ForcedWrites]:
         """Return the orders to report. Those of other nodes are included, because the leader may never reach them."""
         state = self._node.state
-        orders = self._node.leaderless.list_unrecorded(state.records)
+        orders = self._node.leaderless.list_unrecorded(state.journal.records)
         return [order for order in orders if order.cluster_id in state.primaries or not state.ready]
 
     def _blindness(self) -> Condition | None:

@@ -8,8 +8,8 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Final
 
+from services.recovery.controller.cluster_cache import ClusterCache
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.controller.state import ClusterCache
 from services.recovery.core.model.cluster.situation import (
     Situation,
     as_read_before_primary,
@@ -89,7 +89,9 @@ class Decisions:
         self._plans.drop_expired(utc_now())
         self._repair_plans.drop_expired(utc_now())
         changed = (key for key in state.snapshot.clusters if self._settled.get(key) != state.version_of(key))
-        stalled = (server.cluster_id for server in map(state.snapshot.at, state.stall_times) if server is not None)
+        stalled = (
+            server.cluster_id for server in map(state.snapshot.at, state.semi_sync.stall_times) if server is not None
+        )
         return list(dict.fromkeys((*sorted(findings, key=lambda key: urgency(findings[key][0])), *changed, *stalled)))
 
     def basis_of(self, cluster_id: str) -> object:
@@ -109,7 +111,7 @@ class Decisions:
         return DecisionInput(
             cluster,
             [mark_passive_co_primary(finding, cluster.snapshot, cluster.record) for finding in findings],
-            state.open_recovery(cluster_id),
+            state.journal.open_recovery(cluster_id),
             utc_now(),
             state.gate_time(cluster_id),
             durability_differs,

@@ -40,7 +40,9 @@ class DetectionHooks:
         if not self._hooks or not state.ready_in_part:
             return
         leads, led = self._node.may_act, bool(state.leadership.leader)
-        detections = self._detections.update(state.findings.values(), state.records.values(), now, leads=leads, led=led)
+        detections = self._detections.update(
+            state.findings.values(), state.journal.records.values(), now, leads=leads, led=led
+        )
         for finding in detections:
             self._due.put_nowait(finding)
 

@@ -178,7 +178,7 @@ class DurabilityKeeper:
 
     def _is_copying(self, cluster_id: str) -> bool:
         """Return whether a recovery is copying a server, which may take hours."""
-        running = self._state.open_recovery(cluster_id)
+        running = self._state.journal.open_recovery(cluster_id)
         copy = running.last_step(StepKind.COPY) if running else None
         return copy is not None and not copy.state.ended
 
@@ -221,7 +221,7 @@ class DurabilityKeeper:
         event_count = self._state.recovery_events[primary.cluster_id]
         if known.primary.reading.has_failed or known.primary.stalled:
             return False
-        if running := self._state.open_recovery(primary.cluster_id):
+        if running := self._state.journal.open_recovery(primary.cluster_id):
             await self._preempt_copy(known, running.failed)
             return False
         situation = await with_configuration(known, self._node.executor)
@@ -285,7 +285,7 @@ class DurabilityKeeper:
         """Return whether `--undo-settings` has just changed the primary. Its pause must keep those settings away."""
         return any(
             (recovery.change_kind, recovery.failed) == (ChangeKind.RELEASE_SERVER, situation.failed)
-            for recovery in self._state.history_of(situation.cluster_id)
+            for recovery in self._state.journal.history_of(situation.cluster_id)
             if situation.now - (recovery.end_time or situation.now) < _RELEASED_FOR
         )
 

@@ -1,4 +1,4 @@
-"""Lets the leader record the writes that an operator has forced without it; see `procedures/repair/forced_writes.py`."""
+"""Lets the leader record the writes that an operator has forced without it; see `repair/forced_writes.py`."""
 
 from copy import replace
 from datetime import datetime, timedelta
@@ -32,7 +32,7 @@ class ForcedRecords:
 
     def find_work(self, record: ClusterRecord, decision: Decision) -> Work | None:
         """Return the recording that replaces `decision`; None if no order is due."""
-        orders = self._node.leaderless.list_unrecorded(self._node.state.records)
+        orders = self._node.leaderless.list_unrecorded(self._node.state.journal.records)
         order = next((order for order in orders if order.cluster_id == record.cluster_id), None)
         if order is None:
             return None

@@ -1,4 +1,4 @@
-"""Carries out an operator's order to force writes, on a node without a leader; see `procedures/repair/forced_writes.py`.
+"""Carries out an operator's order to force writes, on a node without a leader; see `repair/forced_writes.py`.
 
 This is the only change of a server without the leader lease. The order is on disk before the first statement, and
 applies until a leader has recorded it: also after a restart of this node, or of the primary.
@@ -82,7 +82,7 @@ class Forcing:
             if self._has_leader():
                 leader = self._state.leadership.leader
                 raise DeclarationRefused(f"the nodes have a leader, {leader}, which keeps the primary writable itself")
-            if refusal := why_not_forced(situation, self._state.open_recovery(record.cluster_id)):
+            if refusal := why_not_forced(situation, self._state.journal.open_recovery(record.cluster_id)):
                 raise DeclarationRefused(f"{refusal}; start a majority of the primacy nodes instead")
             steps = plan_forced_writes(situation)
             if dry_run:
@@ -115,7 +115,7 @@ class Forcing:
 
     def _applies_to(self, order: ForcedWrites, record: ClusterRecord) -> bool:
         is_current = (order.cluster_id, order.epoch) == (record.cluster_id, record.epoch)
-        return is_current and order.order_id not in self._state.records
+        return is_current and order.order_id not in self._state.journal.records
 
     async def _store(self, orders: Sequence[ForcedWrites]) -> None:
         if self._file is not None:
@@ -135,7 +135,7 @@ class Forcing:
             return ""
         primary, executor = situation.primary, self._node.executor
         # The next leader has a higher token, and so ends this session.
-        token = max((record.recovery.fencing_token for record in self._state.records.values()), default=1)
+        token = max((record.recovery.fencing_token for record in self._state.journal.records.values()), default=1)
         guard = _OperatorsWord(token, self._has_leader)
         recovery = Recovery(order.order_id, RecoveryKind.DEGRADE, order.cluster_id, primary.key, started_by=order.owner)
         if primary.read_only and forgets_read_only(primary):  # Making it writable hides how it has started.
@@ -169,7 +169,7 @@ class Forcing:
                     await self._exchange_routes()
 
     async def _hand_over(self) -> None:
-        unrecorded = list(self._node.leaderless.list_unrecorded(self._state.records))
+        unrecorded = list(self._node.leaderless.list_unrecorded(self._state.journal.records))
         for order in unrecorded if self._node.may_act else ():
             self._app.decide_soon(order.cluster_id)
         kept = [order for order in self._orders if order in unrecorded]
@@ -185,7 +185,7 @@ class Forcing:
             if record is None or not self._applies_to(order, record):
                 continue
             situation = self._node.primary_situation(record)
-            if why_not_forced(situation, self._state.open_recovery(order.cluster_id)):
+            if why_not_forced(situation, self._state.journal.open_recovery(order.cluster_id)):
                 continue
             is_changed = match_process(situation.primary, order.process) is ProcessMatch.SAME
             steps = [] if is_changed else plan_forced_writes(situation)
@@ -194,5 +194,5 @@ class Forcing:
 
     async def _exchange_routes(self) -> None:
         leaderless = self._node.leaderless
-        epochs = {order.cluster_id: order.epoch for order in leaderless.list_unrecorded(self._state.records)}
+        epochs = {order.cluster_id: order.epoch for order in leaderless.list_unrecorded(self._state.journal.records)}
         leaderless.withdrawn = await self._keep_routes(epochs) or ()

@@ -28,7 +28,7 @@ async def lift_blocks(node: RecoveryNode) -> NoReturn:
             if not (state.ready and node.may_act) or state.staleness is None:
                 break
             cluster_id = cluster.cluster_id
-            about = state.records_about(cluster_id, cluster.endpoint)
+            about = state.journal.records_about(cluster_id, cluster.endpoint)
             records = [record for record in about if record.recovery.cluster_id == cluster_id]
             period = node.policies.policy(cluster_id).block_period
             since = healthy_since(cluster, state.conditions.get(cluster_id, ()), state.problem_times.get(cluster_id))

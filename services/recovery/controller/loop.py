@@ -26,8 +26,8 @@ from services.recovery.controller.new_recoveries import recovery_of_action
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.policy import OperatorActions
 from services.recovery.controller.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
-from services.recovery.controller.requests import Requests
-from services.recovery.controller.state import RecoveryQueries
+from services.recovery.controller.recovery_queries import RecoveryQueries
+from services.recovery.controller.requests.handlers import Requests
 from services.recovery.core.model.finding import BlockedFinding, Finding, GateState
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.servers.record import ClusterRecord
@@ -195,7 +195,7 @@ class RecoveryApp:
         if not (self._state.ready_in_part and self.node.may_act):
             return
         self._recoveries.check_returned_primaries()
-        for record in self._state.open_records():
+        for record in self._state.journal.open_records():
             if self._state.is_ready_for(record.recovery.cluster_id) and self._may_begin(record.recovery.cluster_id):
                 self._begin(record.recovery.cluster_id, partial(self._recoveries.resume, record))
         if with_retries and monotonic_s() >= self._retry_s and (failures := self._unanswered_failures()):
@@ -317,10 +317,10 @@ class RecoveryApp:
         record = self._state.primaries.get(cluster_id)
         if record is not None and (recording := self._forced.find_work(record, decision)) is not None:
             self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{record.endpoint}", promotes=True)
-            if self._state.open_record(cluster_id) is None:
+            if self._state.journal.open_record(cluster_id) is None:
                 return self._recoveries.start(cluster_id, recording)
         if cluster_id in self._recoveries.clusters:
-            if decision.notes and record is not None and self._state.open_record(cluster_id) is not None:
+            if decision.notes and record is not None and self._state.journal.open_record(cluster_id) is not None:
                 self._recoveries.note_beside(cluster_id, partial(self._note, record, decision))
             return False
         if decision.publish is not None and record is None:
@@ -362,7 +362,7 @@ class RecoveryApp:
         The gates have checked the known ones on the steady clock. The clock of the log stands still after a step back.
         """
         record = self._state.primaries.get(cluster_id)
-        last = None if record is None else self._state.records.get(record.recovery_id)
+        last = None if record is None else self._state.journal.records.get(record.recovery_id)
         return self._policies.policy(cluster_id).block_period if last is None or last.open else NO_BLOCK
 
     def _may_begin(self, cluster_id: str) -> bool:
@@ -371,7 +371,7 @@ class RecoveryApp:
         if cluster_id in running:
             return True
         if not self._is_crowded:
-            records = ((running_id, self._state.open_record(running_id)) for running_id in running)
+            records = ((running_id, self._state.journal.open_record(running_id)) for running_id in running)
             self._is_crowded = not self._places.free(
                 {record_cluster: record.log_index if record else 0 for record_cluster, record in records}
             )
@@ -526,7 +526,7 @@ class RecoveryApp:
         return list_passed_gates(finding, self._gate_context(finding))
 
     def _gate_context(self, finding: Finding, *, with_circuit_breaker: bool = True) -> GateContext:
-        records = self._state.records_about(finding.cluster_id, finding.instance)
+        records = self._state.journal.records_about(finding.cluster_id, finding.instance)
         return GateContext(
             cluster=self.node.cluster(finding.cluster_id, self._state.snapshot),
             leadership=self._state.leadership,
@@ -555,5 +555,5 @@ class RecoveryApp:
 
     def _paused_until(self) -> datetime | None:
         recovering = (cluster_id for cluster_id in self._recoveries.clusters if cluster_id not in self._recording)
-        begun = sum(self._state.open_record(cluster_id) is None for cluster_id in recovering)
-        return self._policies.circuit_breaker.compute_reset_time(self._state.records.values(), utc_now(), begun)
+        begun = sum(self._state.journal.open_record(cluster_id) is None for cluster_id in recovering)
+        return self._policies.circuit_breaker.compute_reset_time(self._state.journal.records.values(), utc_now(), begun)

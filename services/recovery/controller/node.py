@@ -151,7 +151,7 @@ class RecoveryNode:
             copy_hosts=self.agents.copy_host,
             server_policy=self.policies.policy,
             unwatched_until=lambda: self.leaderless.unwatched_until,
-            was_forced=lambda server_uuid: self.leaderless.was_forced(server_uuid, self.state.records),
+            was_forced=lambda server_uuid: self.leaderless.was_forced(server_uuid, self.state.journal.records),
         )
 
     def cluster(self, cluster_id: str, snapshot: TopologySnapshot | None = None) -> Cluster:
@@ -165,10 +165,10 @@ class RecoveryNode:
             self.policies.hands_off(),
             state.registry.durability.get(cluster_id) or DurabilityState(),
             state.changed_times,
-            state.previous_readings,
+            state.semi_sync.previous_readings,
             group_version=state.registry.group_version,
-            stall_times=state.stall_times,
-            missed_ends=state.missed_ends,
+            stall_times=state.semi_sync.stall_times,
+            missed_ends=state.semi_sync.missed_ends,
             commit_stalls=state.commit_stalls,
             restored=state.restored.get(cluster_id),
             option_files=state.option_files,
@@ -218,7 +218,7 @@ class RecoveryNode:
         return await check()
 
     def _requested_recoveries(self, cluster_id: str) -> set[str]:
-        history = self.state.history_of(cluster_id)
+        history = self.state.journal.history_of(cluster_id)
         return {recovery.recovery_id for recovery in history if recovery.started_by != AUTOMATIC}
 
     async def _probe(self, servers: Iterable[Instance]) -> list[Instance]:

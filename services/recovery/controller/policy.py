@@ -236,7 +236,7 @@ class OperatorActions:
             self._policies.policy(self._cluster_of(scope), instance).as_intended(),
             self._node_state.registry.recoveries_off,
             circuit_breaker,
-            circuit_breaker.compute_reset_time(self._node_state.records.values(), utc_now()),
+            circuit_breaker.compute_reset_time(self._node_state.journal.records.values(), utc_now()),
         )
 
     def _cluster_of(self, scope: Scope) -> str:

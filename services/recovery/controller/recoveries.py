@@ -193,7 +193,7 @@ class Recoveries:
         return self._find_requested(request_id, digest)
 
     def _find_requested(self, request_id: str, digest: str) -> Recovery | None:
-        known = self._node.state.recovery(request_id)
+        known = self._node.state.journal.recovery(request_id)
         if known is not None and known.request_digest != digest:
             raise RequestIdReused(request_id)
         return known
@@ -223,7 +223,7 @@ class Recoveries:
             finally:
                 self._end_registration(recovery.recovery_id)
             if not result.done():
-                result.set_result(self._node.state.records[recovery.recovery_id].recovery)
+                result.set_result(self._node.state.journal.records[recovery.recovery_id].recovery)
 
         if recovery.kind.begins_with_freeze:
             await self._end_attachment(recovery)
@@ -231,7 +231,7 @@ class Recoveries:
         self._find_requested(recovery.recovery_id, recovery.request_digest)  # One may have come in during the planning.
         try:
             if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
-                other = self._node.state.open_recovery(recovery.cluster_id)
+                other = self._node.state.journal.open_recovery(recovery.cluster_id)
                 other_id = other.recovery_id if other else "about to be registered"
                 is_own = recovery.recovery_id in self._requested
                 raise RecoveryOpen(recovery.cluster_id, recovery.recovery_id if is_own else other_id)
@@ -248,7 +248,7 @@ class Recoveries:
 
     def running_copy(self, cluster_id: str) -> RunningCopy | None:
         """Return the open rebuild of a cluster, or None. Only the leader knows where its copy has begun."""
-        running = self._node.state.open_recovery(cluster_id)
+        running = self._node.state.journal.open_recovery(cluster_id)
         if running is None or running.kind is not RecoveryKind.REBUILD:
             return None
         runner = self._running.get(running.recovery_id)
@@ -260,7 +260,7 @@ class Recoveries:
         The result describes only the purge, but has the ID of the recovery whose record has the step.
         """
         assert purge.change is not None
-        running = self._node.state.open_recovery(purge.cluster_id)
+        running = self._node.state.journal.open_recovery(purge.cluster_id)
         runner = None if running is None else self._running.get(running.recovery_id)
         if runner is None or (step := await runner.purge_beside(purge.change)) is None:
             return None
@@ -351,7 +351,10 @@ class Recoveries:
 
     async def _end_attachment(self, failover: Recovery) -> None:
         """Cancel a rejoin or a rebuild that blocks a requested failover, and wait for its end."""
-        running, task = self._node.state.open_recovery(failover.cluster_id), self._working.get(failover.cluster_id)
+        running, task = (
+            self._node.state.journal.open_recovery(failover.cluster_id),
+            self._working.get(failover.cluster_id),
+        )
         if running is not None and task is not None and running.kind.attaches:
             self.preempt(failover.cluster_id, f"{PREEMPTED_BY}{failover.failed}", promotes=True)
             await asyncio.wait([task], timeout=_PREEMPTION_S)

@@ -42,7 +42,7 @@ class Rewinds:
             cluster, member = self._member(server)
             if member is None:
                 return _NO_MEMBER
-            running = self._node.state.open_recovery(cluster.cluster_id)
+            running = self._node.state.journal.open_recovery(cluster.cluster_id)
             if running is None or running.failed != server or not running.kind.begins_with_freeze:
                 if reason := why_no_rewind(member, self._node.policies.policy(cluster.cluster_id, server), utc_now()):
                     return reason
@@ -59,7 +59,7 @@ class Rewinds:
             cluster, member = self._member(server)
             if member is None:
                 return _NO_MEMBER
-            if self._node.state.open_record(cluster.cluster_id) is None and not cluster.awaits_reading:
+            if self._node.state.journal.open_record(cluster.cluster_id) is None and not cluster.awaits_reading:
                 policy = self._node.policies.policy(cluster.cluster_id, server)
                 if reason := why_no_rewind(member, policy, utc_now()) or why_tail_stays(member, cluster, gtid_set):
                     return reason

@@ -4,10 +4,9 @@ Each part is updated by one stream; a part without any data yet is unknown, and 
 """
 
 import asyncio
-import contextlib
 import threading
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from itertools import chain
@@ -16,6 +15,8 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
 from services.recovery.controller.healthy_time import shows_problem
+from services.recovery.controller.journal_copy import JournalCopy
+from services.recovery.controller.semi_sync_history import SemiSyncHistory
 from services.recovery.controller.stored_times import (
     with_stable_cluster_times,
     with_stable_journal_times,
@@ -25,23 +26,17 @@ from services.recovery.core.model.binary_logs import LogUsage
 from services.recovery.core.model.cluster.commit_stalls import CommitStalls
 from services.recovery.core.model.cluster.errant import ErrantContent
 from services.recovery.core.model.cluster.starts import Start
-from services.recovery.core.model.errors import RecoveryOpen
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.model.steps.command import StepResult
-from services.recovery.core.procedures.durability.degradation import compute_stall_time
-from services.recovery.core.rules.decision.attempts import MATCH_ALL, RecoveryFilter
-from services.recovery.core.safety.actual_loss import with_actual_loss
-from services.recovery.core.safety.loss_bounds import choose_previous_reading
 from services.recovery.core.safety.other_groups import OtherGroup
-from services.recovery.core.safety.shutdown import has_missed_end
 from services.shared.group.record import Pause
 from services.shared.registry.items import DISCOVERING_POOL, Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now
-from services.shared.runtime.errors import AmbiguousCluster, ClusterUnknown, InvalidField, RecoveryUnknown
+from services.shared.runtime.errors import AmbiguousCluster, ClusterUnknown, InvalidField
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_endpoint
@@ -73,21 +68,17 @@ class NodeState:
         publications: Incremented whenever the directory of primaries changes.
         changed_times: When each server was last changed by a recovery, was marked as being promoted, or had the primary
             of its cluster change.
-        previous_readings: An earlier reading of each semi-synchronous MariaDB source.
         recovery_events: How often a recovery has begun or ended since this process started, by cluster.
         renewals: How many readings have had only new times and positions, by cluster.
         unrecorded: The back-offs of servers that are in no record; they end with this process.
         conditions: What analysis reports about each cluster, by ID.
         problem_times: Until when these conditions last showed a problem, or were not known.
         synced: Names of the parts that were received at least once.
-        missed_ends: The replicas that did not receive until a failed MariaDB source ended, each with the time of the
-            last successful probe of that source.
-        stall_times: Since when each source under strict durability has lacked semi-synchronous acknowledgements.
     """
 
     leadership: ConsensusLeader = field(default_factory=ConsensusLeader)
     findings: dict[InstanceKey, Finding] = field(default_factory=dict)
-    records: dict[str, JournalRecord] = field(default_factory=dict)
+    journal: JournalCopy = field(default_factory=JournalCopy)
     primaries: dict[str, ClusterRecord] = field(default_factory=dict)
     restored: dict[str, ClusterRecord] = field(default_factory=dict)
     """By cluster ID, the record from a restored backup of primacy's state, until its primary is published again."""
@@ -117,13 +108,10 @@ class NodeState:
     problem_times: dict[str, datetime] = field(default_factory=dict)
     journal_index: int = 0
     directory_index: int = 0
-    """The log indexes up to which `records` and `primaries` are complete. A leader may know of later writes too."""
+    """The log indexes up to which `journal` and `primaries` are complete. A leader may know of later writes too."""
     publications: int = 0
     judgements: int = 0
     changed_times: dict[InstanceKey, datetime] = field(default_factory=dict)
-    previous_readings: dict[InstanceKey, Instance] = field(default_factory=dict)
-    stall_times: dict[InstanceKey, datetime] = field(default_factory=dict)
-    missed_ends: dict[InstanceKey, datetime] = field(default_factory=dict)
     commit_stalls: dict[InstanceKey, CommitStalls] = field(default_factory=dict)
     """By strict primary, what this node has seen of its commits as the leader."""
     recovery_events: Counter[str] = field(default_factory=Counter)
@@ -136,8 +124,6 @@ class NodeState:
     on_end: Callable[[JournalRecord], None] = lambda _: None
     on_trouble: Callable[[str], None] = lambda _: None
     """Called with the ID of a cluster in which a server has just failed, or commits have begun to lack a replica."""
-    _about: dict[str | InstanceKey, dict[str, None]] = field(default_factory=dict, repr=False)
-    _open: set[str] = field(default_factory=set, repr=False)
     _versions: Counter[str] = field(default_factory=Counter, repr=False)
     _repeated_failures: Counter[str] = field(default_factory=Counter, repr=False)
     _gate_times: dict[str, datetime] = field(default_factory=dict, repr=False)
@@ -148,6 +134,9 @@ class NodeState:
     _topology: SnapshotChanges = field(default_factory=SnapshotChanges, repr=False)
     _topology_lock: threading.Lock = field(default_factory=threading.Lock, repr=False)
     """Reading the snapshot applies and forgets the collected changes, so none may arrive meanwhile."""
+
+    def __post_init__(self) -> None:
+        self.semi_sync = SemiSyncHistory(self._topology.instance, lambda cluster_id: self.on_trouble(cluster_id))
 
     @property
     def snapshot(self) -> TopologySnapshot:
@@ -291,7 +280,7 @@ class NodeState:
         """Return whether a server has just failed, or a recovery has just begun: other work should wait."""
         failed = (finding for finding in self.findings.values() if finding.actionable or finding.kind in _UNCONFIRMED)
         detected = (finding.detect_time for finding in failed)
-        begun = (self.records[recovery_id].recovery.start_time for recovery_id in self._open)
+        begun = (record.recovery.start_time for record in self.journal.open_records())
         return any(time is not None and abs(now - time) < _FAILOVER for time in (*detected, *begun))
 
     def change_conditions(self, clusters: Iterable[ClusterConditions], *, first: bool) -> None:
@@ -312,10 +301,10 @@ class NodeState:
                 self.problem_times[cluster_id] = utc_now()
 
     def replace_topology(self, snapshot: TopologySnapshot, *, is_partial: bool = False) -> None:
-        self._note_stalls(snapshot.instances.values())
+        self.semi_sync.note_stalls(snapshot.instances.values())
         with self._topology_lock:
             self._topology.replace(snapshot)
-        self.previous_readings.clear()
+        self.semi_sync.previous_readings.clear()
         self._versions[_WHOLE] += 1
         self.synced.add("some clusters" if is_partial else "topology")
 
@@ -341,39 +330,14 @@ class NodeState:
                 self.on_trouble(after.cluster_id)
         self._versions.update(touched)
         self._repeated_failures.update(touched - reshaped)
-        self._keep_previous_readings(changed)
-        self._note_stalls(changed)
+        self.semi_sync.keep_previous_readings(changed)
+        self.semi_sync.note_stalls(changed)
         for key in removed:
-            self.previous_readings.pop(key, None)
-            self.stall_times.pop(key, None)
-            self.missed_ends.pop(key, None)
+            self.semi_sync.forget(key)
         with self._topology_lock:
             self._topology.change(changed, removed, revision=revision)
             self._topology.change_clusters(clusters, removed_clusters)
-        self._note_missed_ends(changed)
-
-    def _note_missed_ends(self, stored: Iterable[Instance]) -> None:
-        """Remember which of the just probed replicas did not receive until their source ended."""
-        for replica in stored:
-            if replica.traits.reports_shutdown or not replica.semi_sync.replica_enabled:
-                continue
-            for source in filter(None, map(self._topology.instance, replica.sources)):
-                alive_time = source.reading.last_seen_time
-                if alive_time is not None and source.reading.has_failed and has_missed_end(replica, source):
-                    self.missed_ends[replica.key] = alive_time
-
-    def _note_stalls(self, newer: Iterable[Instance]) -> None:
-        """Update since when each of the just probed servers has lacked semi-sync acknowledgements.
-
-        Call this before `newer` is stored in the topology, because it is compared with the previous probe results.
-        """
-        for server in newer:
-            if server.semi_sync.source_enabled or self.stall_times:
-                kept = self.stall_times.pop(server.key, None)
-                if since := compute_stall_time(kept, self._topology.instance(server.key), server):
-                    self.stall_times[server.key] = since
-                    if kept is None:
-                        self.on_trouble(server.cluster_id)
+        self.semi_sync.note_missed_ends(changed)
 
     def _note_return(self, server: Instance) -> None:
         """Record the time at which an unreachable server responded again, as a change of failover preconditions.
@@ -394,28 +358,13 @@ class NodeState:
         """
         known = ((self._topology.instance(update.key), update) for update in renewals)
         changed = [renewed(instance, newer) for instance, newer in known if instance is not None]
-        self._keep_previous_readings(changed)
-        self._note_stalls(changed)
+        self.semi_sync.keep_previous_readings(changed)
+        self.semi_sync.note_stalls(changed)
         with self._topology_lock:
             self._topology.renew(changed)
-        self._note_missed_ends(changed)
+        self.semi_sync.note_missed_ends(changed)
         self.renewals.update(server.cluster_id for server in changed)
         return changed
-
-    def _keep_previous_readings(self, newer: Iterable[Instance]) -> None:
-        """Keep an earlier reading of each semi-synchronous MariaDB source whose GTID position has changed.
-
-        A failover needs it to compute its loss, because MariaDB's position includes commits that still wait. No reading
-        is kept across a period in which commits may not have waited for an acknowledgement.
-        """
-        for server in newer:
-            if server.semi_sync.source_enabled and server.traits.counts_waiting_commits:
-                before = self._topology.instance(server.key)
-                if before is not None and before.executed_gtid_set != server.executed_gtid_set:
-                    kept = self.previous_readings.get(server.key)
-                    self.previous_readings[server.key] = choose_previous_reading(kept, before, server)
-            elif self.previous_readings:
-                self.previous_readings.pop(server.key, None)
 
     def change_findings(
         self, changed: Iterable[Finding], ended: Iterable[InstanceKey], *, first: bool
@@ -443,11 +392,10 @@ class NodeState:
         if first:
             now = utc_now()
             records = [
-                with_stable_journal_times(new, self.records.get(new.recovery.recovery_id), now) for new in records
+                with_stable_journal_times(new, self.journal.records.get(new.recovery.recovery_id), now)
+                for new in records
             ]
-            self.records.clear()
-            self._about.clear()
-            self._open.clear()
+            self.journal.clear()
             self.synced.add("records")
         for record in records:
             self.note_record(record, stored=first)
@@ -455,15 +403,8 @@ class NodeState:
     def remove_records(self, recovery_ids: Iterable[str]) -> None:
         """Drop the records that the journal has deleted; it keeps only the newest ones. Unknown IDs are ignored."""
         for recovery_id in recovery_ids:
-            if (record := self.records.pop(recovery_id, None)) is None:
-                continue
-            self._open.discard(recovery_id)
-            self._versions[record.recovery.cluster_id] += 1
-            # An earlier state of the record may have named other servers, such as a candidate that was replaced.
-            for name in [name for name, about in self._about.items() if recovery_id in about]:
-                del self._about[name][recovery_id]
-                if not self._about[name]:
-                    del self._about[name]
+            if (record := self.journal.remove(recovery_id)) is not None:
+                self._versions[record.recovery.cluster_id] += 1
 
     def note_record(self, record: JournalRecord, *, stored: bool = False) -> None:
         """Store the journal record of a recovery in this node's state, unless a newer version of it is known.
@@ -471,25 +412,26 @@ class NodeState:
         Call the callback `on_begin` or `on_end` if the recovery has begun or ended. `stored` marks the initial load, in
         which `on_end` is not called, because the recovery may have ended long ago.
         """
-        known = self.records.get(record.recovery.recovery_id)
+        known = self.journal.records.get(record.recovery.recovery_id)
+        if known is not None and known.log_index > record.log_index:
+            return
         record = with_stable_journal_times(record, known, utc_now())
-        ends = not record.open and not stored and (known is None or known.open)
-        if known is None or known.log_index <= record.log_index:
-            self.records[record.recovery.recovery_id] = record
-            (self._open.add if record.open else self._open.discard)(record.recovery.recovery_id)
-            for name in _names_in(record.recovery):
-                self._about.setdefault(name, {})[record.recovery.recovery_id] = None
-            self._versions[record.recovery.cluster_id] += known is None or not record.open
-            self.recovery_events[record.recovery.cluster_id] += known is None or known.open != record.open
-            if known is None and record.open:
-                self.on_begin(record)
-            if ends:
-                self._note_end(record.recovery)
-                self.on_end(record)
-            if record.acknowledgement is not None and (known is None or known.acknowledgement is None):
-                self.unrecorded.pop(record.recovery.failed, None)
-                if known is not None:
-                    self._note_gates([Scope(record.recovery.cluster_id)])
+        cluster_id, is_new = record.recovery.cluster_id, known is None
+        was_open = known is not None and known.open
+        self.journal.put(record)
+        if is_new or not record.open:
+            self._versions[cluster_id] += 1
+        if is_new or was_open != record.open:
+            self.recovery_events[cluster_id] += 1
+        if is_new and record.open:
+            self.on_begin(record)
+        if (is_new or was_open) and not (record.open or stored):
+            self._note_end(record.recovery)
+            self.on_end(record)
+        if record.acknowledgement is not None and (known is None or known.acknowledgement is None):
+            self.unrecorded.pop(record.recovery.failed, None)
+            if not is_new:
+                self._note_gates([Scope(cluster_id)])
 
     def _note_end(self, recovery: Recovery) -> None:
         """Record the end time of a recovery for each server that it changed, so that older readings are ignored."""
@@ -614,44 +556,6 @@ class NodeState:
         else:
             self.synced.discard("registry")
 
-    @property
-    def open_count(self) -> int:
-        return len(self._open)
-
-    def open_records(self) -> list[JournalRecord]:
-        """Return the recoveries that have not ended, oldest first."""
-        return sorted(
-            (self.records[recovery_id] for recovery_id in sorted(self._open)),
-            key=lambda record: record.recovery.start_time or _EVER,
-        )
-
-    def open_record(self, cluster_id: str) -> JournalRecord | None:
-        about = map(self.records.__getitem__, self._about.get(cluster_id, ()))
-        return next((record for record in about if record.open and record.recovery.cluster_id == cluster_id), None)
-
-    def open_recovery(self, cluster_id: str) -> Recovery | None:
-        record = self.open_record(cluster_id)
-        return None if record is None else record.recovery
-
-    def require_idle(self, cluster_id: str) -> None:
-        """Raise `RecoveryOpen` if a recovery runs in a cluster."""
-        if (running := self.open_recovery(cluster_id)) is not None:
-            raise RecoveryOpen(cluster_id, running.recovery_id)
-
-    def recovery(self, recovery_id: str) -> Recovery | None:
-        record = self.records.get(recovery_id)
-        return None if record is None else record.recovery
-
-    def records_about(self, cluster_id: str, instance: InstanceKey) -> tuple[JournalRecord, ...]:
-        """Return the journal records of the recoveries in a cluster, plus those elsewhere that involve `instance`."""
-        recovery_ids = {**self._about.get(cluster_id, {}), **self._about.get(instance, {})}
-        return tuple(map(self.records.__getitem__, recovery_ids))
-
-    def history_of(self, cluster_id: str) -> list[Recovery]:
-        """Return the recoveries of a cluster, oldest first."""
-        records = sorted(map(self.records.__getitem__, self._about.get(cluster_id, ())), key=_age)
-        return [record.recovery for record in records]
-
     def errant_content(self, replica: Instance) -> ErrantContent | None:
         """Return whether a replica's errant transactions change data, as its binary log shows; None = not read."""
         return self.errant_contents.get((replica.server_uuid, replica.errant_gtid_set))
@@ -676,36 +580,13 @@ class NodeState:
         named = clusters_named(name, self.snapshot.clusters, self.snapshot.instances)
         if len(named) > 1:
             raise AmbiguousCluster(name, ", ".join(named))
-        recoveries = (record.recovery for record in reversed(self.records.values()))
+        recoveries = (record.recovery for record in reversed(self.journal.records.values()))
         former = (
             recovery.cluster_id for recovery in recoveries if name in (recovery.cluster_id, recovery.cluster_alias)
         )
         if cluster_id := next(chain(named, former), ""):
             return cluster_id
         raise ClusterUnknown(name)
-
-
-class ClusterCache[T]:
-    """A per-cluster cache. An entry expires after `longest`, or when its cluster or the registry changes."""
-
-    def __init__(self, node_state: NodeState, longest: timedelta) -> None:
-        self._node_state = node_state
-        self._longest = longest
-        self._kept: dict[Hashable, tuple[tuple[int, int], Registry, datetime, T]] = {}
-
-    def get(self, key: Hashable, cluster_id: str, now: datetime, compute: Callable[[], T]) -> T:
-        """Return the cached result, or compute it. `key` must identify every input other than the cluster's state."""
-        registry, version = self._node_state.registry, self._node_state.version_of(cluster_id)
-        kept = self._kept.get(key)
-        if kept is None or not self._is_recent(kept[2], now) or kept[0] != version or kept[1] is not registry:
-            kept = self._kept[key] = version, registry, now, compute()
-        return kept[3]
-
-    def drop_expired(self, now: datetime) -> None:
-        self._kept = {key: kept for key, kept in self._kept.items() if self._is_recent(kept[2], now)}
-
-    def _is_recent(self, time: datetime, now: datetime) -> bool:
-        return timedelta() <= now - time < self._longest
 
 
 def _fails_alike(before: Instance, after: Instance) -> bool:
@@ -715,119 +596,6 @@ def _fails_alike(before: Instance, after: Instance) -> bool:
         old, last_attempted_check_time=new.last_attempted_check_time, last_checked_time=new.last_checked_time
     )
     return old.has_failed and old.succeeded is new.succeeded and altered(before, reading=redated) == after
-
-
-def _names_in(recovery: Recovery) -> set[str | InstanceKey]:
-    instances = (recovery.failed, recovery.successor, *(step.instance for step in recovery.steps))
-    return {recovery.cluster_id, *(instance for instance in instances if instance is not None)}
-
-
-_PROGRESS_S: Final = 1.0
-"""Seconds between keep-alive messages to a client that watches a recovery in which nothing changes."""
-_ARRIVAL_S: Final = 1.0
-"""Seconds to wait for a just started recovery to be replicated to this node, before reporting it as unknown."""
-
-
-class RecoveryQueries:
-    """Lists, gets and watches recoveries for clients, from this node's copy of the journal."""
-
-    def __init__(self, node_state: NodeState) -> None:
-        self._node_state = node_state
-        self._changed = asyncio.Event()
-
-    def note_change(self) -> None:
-        self._changed.set()
-        self._changed = asyncio.Event()
-
-    def recoveries(self, wanted: RecoveryFilter = MATCH_ALL) -> list[Recovery]:
-        """Return the matching recoveries, newest first."""
-        return list(self.correct_all(self.select(wanted)))
-
-    def select(self, wanted: RecoveryFilter) -> list[Recovery]:
-        """Return the matching recoveries as they are stored, newest first."""
-        cluster_id = self._node_state.cluster_of(wanted.cluster)
-        records = sorted(self._node_state.records.values(), key=_age, reverse=True)
-        recoveries = (record.recovery for record in records if cluster_id in ("", record.recovery.cluster_id))
-        return [recovery for recovery in recoveries if wanted.matches(recovery)]
-
-    def recovery(self, recovery_id: str) -> Recovery:
-        return self._corrected(self._record(recovery_id).recovery)
-
-    def full_id(self, recovery_id: str) -> str:
-        """Return the UUID for a short id such as `0b8e4d3a`. A UUID or an empty text is returned unchanged.
-
-        Raises:
-            RecoveryUnknown: No recovery has that short id.
-            InvalidField: Several have it.
-        """
-        if not recovery_id or "-" in recovery_id:
-            return recovery_id
-        matches = sorted(known for known in self._node_state.records if known.startswith(recovery_id))
-        if not matches:
-            raise RecoveryUnknown(recovery_id)
-        if len(matches) > 1:
-            raise InvalidField("recovery_id", f"matches {len(matches)} recoveries; use the whole UUID")
-        return matches[0]
-
-    def correct_all(self, recoveries: Sequence[Recovery]) -> Iterator[Recovery]:
-        """Return recoveries of the journal with the losses that later ones have found, as of this call.
-
-        Each is corrected when it is taken, so a caller may pause between two.
-        """
-        promotions = {(recovery.cluster_id, recovery.failed) for recovery in recoveries if _may_be_corrected(recovery)}
-        histories = {
-            subject: [record.recovery for record in sorted(self._node_state.records_about(*subject), key=_age)]
-            for subject in promotions
-        }
-        return (
-            with_actual_loss(recovery, histories[recovery.cluster_id, recovery.failed])
-            if _may_be_corrected(recovery)
-            else recovery
-            for recovery in recoveries
-        )
-
-    def _corrected(self, recovery: Recovery) -> Recovery:
-        return next(self.correct_all([recovery]))
-
-    async def arrived(self, recovery_id: str) -> None:
-        """Wait up to a second until a recovery is known here: clients query a new one at once, on any node."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_ARRIVAL_S):
-                while recovery_id not in self._node_state.records:
-                    await self._changed.wait()
-
-    async def watch(self, recovery_id: str) -> AsyncIterator[tuple[int, Recovery | None]]:
-        """Yield a recovery with its revision at each change until it has ended; None as a keep-alive."""
-        await self.arrived(recovery_id)
-        seen = -1
-        while True:
-            changed = self._changed
-            record = self._record(recovery_id)
-            if record.log_index > seen or not record.open:
-                seen = record.log_index
-                yield seen, record.recovery if record.open else self._corrected(record.recovery)
-            if not record.open:
-                return
-            try:
-                async with asyncio.timeout(_PROGRESS_S):
-                    await changed.wait()
-            except TimeoutError:
-                yield seen, None
-
-    def _record(self, recovery_id: str) -> JournalRecord:
-        record = self._node_state.records.get(recovery_id)
-        if record is None:
-            raise RecoveryUnknown(recovery_id)
-        return record
-
-
-def _may_be_corrected(recovery: Recovery) -> bool:
-    return bool(recovery.epoch) and recovery.kind.replaces_primary
-
-
-def _age(record: JournalRecord) -> tuple[datetime, str]:
-    earliest = datetime.min.replace(tzinfo=UTC)
-    return record.register_time or record.recovery.start_time or earliest, record.recovery.recovery_id
 
 
 def _announced(primary: ClusterRecord) -> object:

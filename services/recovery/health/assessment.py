@@ -142,7 +142,7 @@ class Assessor:
         ]
         analysed = [accept_harmless_errant(condition, harmless) for condition in analysed]
         analysed = [add_degradation(condition, cluster, earlier, now) for condition in analysed]
-        history = state.history_of(cluster_id)
+        history = state.journal.history_of(cluster_id)
         analysed = [explain_own_stops(condition, cluster, history) for condition in analysed]
         if primary and shared.blindness is None:
             situation = Situation(cluster, primary.key, now)
@@ -176,7 +176,9 @@ class Assessor:
             if published.degrade_time is not None:
                 health.degrade_time.FromDatetime(published.degrade_time)
             if published.recovery_id:
-                health.last_promotion.CopyFrom(promotion_to_proto(published, state.records.get(published.recovery_id)))
+                health.last_promotion.CopyFrom(
+                    promotion_to_proto(published, state.journal.records.get(published.recovery_id))
+                )
         if (pause := state.pause_of(cluster_id, now)) is not None:
             health.pause.CopyFrom(pause_to_proto(pause))
         for key, report in reports.items():
@@ -207,7 +209,9 @@ class Assessor:
             health.story.why.insert(0, Sentence.WRITES_FORCED(owner=order.owner, time=order.since))
         elif published and primary and restore is not None:
             situation, argument = Situation(cluster, primary.key, now), state.snapshot.scope_argument(cluster_id)
-            advise_forcing(health.story, situation, state.open_recovery(cluster_id), argument, is_routed=is_routed)
+            advise_forcing(
+                health.story, situation, state.journal.open_recovery(cluster_id), argument, is_routed=is_routed
+            )
         if primary and (
             step := advise_next_step(
                 health, Situation(cluster, primary.key, now), self._describe_installation(cluster_id)

@@ -132,7 +132,9 @@ class EventLog:
             return
         state, revision = self._state, self._head.revision + 1
         if revision == 1:
-            indexes = sorted((record.log_index for record in state.records.values() if not record.open), reverse=True)
+            indexes = sorted(
+                (record.log_index for record in state.journal.records.values() if not record.open), reverse=True
+            )
             self._journal_horizon = next(iter(indexes[_JOURNAL_SIZE - 1 :]), 0)
         self._head = _Position(
             self._head.process, revision, state.journal_index, state.directory_index, to_wall_us(utc_now())
@@ -203,8 +205,8 @@ class EventLog:
         return _Position(self._head.process, self._head.revision, journal_index, directory_index, to_wall_us(time))
 
     def _find_recoveries(self) -> Iterator[_Entry]:
-        known, self._is_open = self._is_open, {key: record.open for key, record in self._state.records.items()}
-        for recovery_id, record in self._state.records.items():
+        known, self._is_open = self._is_open, {key: record.open for key, record in self._state.journal.records.items()}
+        for recovery_id, record in self._state.journal.records.items():
             recovery, times = record.recovery, {}
             if recovery_id not in known:
                 times[pb.Event.KIND_RECOVERY_STARTED] = recovery.start_time or record.register_time or utc_now()

@@ -77,7 +77,7 @@ class Evidence:
     def assess_group(self, topology: TopologySnapshot, now: datetime) -> Sequence[Condition]:
         """Return the conditions of the group, and update the inputs that the assessments of clusters share."""
         state, view = self._state, mark_cut_off_sites(self._view(), topology.instances.values())
-        paused_until = self._app.node.policies.circuit_breaker.compute_reset_time(state.records.values(), now)
+        paused_until = self._app.node.policies.circuit_breaker.compute_reset_time(state.journal.records.values(), now)
         conditions = assess_group(view, state.leadership.leader, topology.clusters, state.registry, paused_until)
         refusals = [cause for cause in conditions if cause.type == Condition.TYPE_FAILOVER_READY and cause.reason]
         if (blindness := view.blindness) is not None:
@@ -105,7 +105,7 @@ class Evidence:
         self.router_reports = [router for report in view.reports for router in report.routers]
         self.routes = select_doubtful_routes(view.routers)
         leaderless = self._app.node.leaderless
-        self.forced = {order.cluster_id: order for order in leaderless.list_unrecorded(state.records)}
+        self.forced = {order.cluster_id: order for order in leaderless.list_unrecorded(state.journal.records)}
         self.withdrawn = leaderless.withdrawn
         self.blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
         self.held = held = defaultdict[str, list[BlockedFinding]](list)

@@ -318,7 +318,7 @@ class HealthMonitor:
     def _set_deadline(self, cluster_id: str, evidence: object, unchanged: _Assessed | None) -> None:
         """Record an assessment. The older its evidence is, the later it is due again, up to its `_Interval`."""
         now_s, health = monotonic_s(), self.clusters[cluster_id]
-        interval = _Interval.CHANGING if self._state.open_record(cluster_id) else _choose_interval(health)
+        interval = _Interval.CHANGING if self._state.journal.open_record(cluster_id) else _choose_interval(health)
         since_s = now_s if unchanged is None else unchanged.since_s
         wait_s = min(interval.value, max(_Interval.TROUBLED.value, now_s - since_s))
         self._assessed.pop(cluster_id, None)

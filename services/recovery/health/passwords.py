@@ -7,11 +7,12 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.model import advised
-from services.recovery.health.accounts import ReplicationUser, may_become_source
+from services.recovery.health.accounts import may_become_source
 from services.recovery.health.group import report_not_ready
 from services.shared.advice.advice import Advice, RunSql, WaitUntil, by_hand
 from services.shared.mysql.account_hosts import LOCAL_HOSTS
 from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.replication_users import ReplicationUser
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

@@ -103,7 +103,7 @@ def _degraded_s(cluster: pb.ClusterHealth) -> float | None:
 
 def _ages(state: NodeState) -> Iterator[Observation]:
     last: dict[str, datetime] = {}
-    for record in state.records.values():
+    for record in state.journal.records.values():
         recovery = record.recovery
         if recovery.end_time and recovery.state.succeeded and recovery.epoch and recovery.successor != recovery.failed:
             last[recovery.cluster_id] = max(recovery.end_time, last.get(recovery.cluster_id, recovery.end_time))

@@ -79,7 +79,7 @@ class Drills:
         """Run a scheduled test switchover; return why it was refused, failed or was not routed; empty = success."""
         options = RecoveryOptions(drill.successor, choose_successor=True, reason="drill")
         try:
-            recovery, _ = await self._app.requests.start_on(
+            recovery, _ = await self._app.requests.promotions.start_on(
                 record.cluster_id, RecoveryKind.SWITCHOVER, options, "", drill.owner, Precondition(record.epoch)
             )
         except DomainError as refusal:

@@ -88,7 +88,7 @@ class ErrantTransactions:
 
     def _may_inject(self, replica: Instance) -> bool:
         node = self._node
-        if not node.may_act or self._state.open_record(replica.cluster_id) is not None:
+        if not node.may_act or self._state.journal.open_record(replica.cluster_id) is not None:
             return False
         situation = node.situation(replica.key)
         primary = situation.cluster.primary.reading if situation.cluster.primary is not None else None
@@ -101,6 +101,6 @@ class ErrantTransactions:
     async def _inject(self, request: ChangeRequest) -> None:
         """Request the injection of empty transactions. Planning it reads the servers and the transactions again."""
         try:
-            await self._requests.ensure(request)
+            await self._requests.changes.ensure(request)
         except DomainError as error:
             log.warning("recovery.not_injected", extra={"instance": str(request.instance), "problem": str(error)})

@@ -66,7 +66,7 @@ class Homes:
         for record in self._state.primaries.values():
             at_home = self._list_at_home(record) if record.recovery_id else ()
             is_away = at_home and self._state.snapshot.known_as(record.endpoint) not in at_home
-            if is_away and homes.find_displacing_failover(record, self._state.history_of(record.cluster_id)):
+            if is_away and homes.find_displacing_failover(record, self._state.journal.history_of(record.cluster_id)):
                 displaced.append(record)
         return displaced
 
@@ -76,7 +76,7 @@ class Homes:
 
     def _is_moving(self) -> bool:
         """Return whether a failover or another return is running. After the loss of a site, many returns are due."""
-        is_returning = any(record.recovery.started_by == homes.OWNER for record in self._state.open_records())
+        is_returning = any(record.recovery.started_by == homes.OWNER for record in self._state.journal.open_records())
         return is_returning or self._state.is_failing_over(utc_now())
 
     def _list_due_targets(self, record: ClusterRecord, wait: _Wait) -> list[InstanceKey]:
@@ -94,7 +94,9 @@ class Homes:
         if policy.home_window and not Window.parse(policy.home_window).contains(wall_now()):
             self._note_obstacle(cluster_id, wait, f"it is outside of the window {policy.home_window}")
             return []
-        targets = homes.list_targets(self._list_at_home(record), health, self._state.history_of(cluster_id), now)
+        targets = homes.list_targets(
+            self._list_at_home(record), health, self._state.journal.history_of(cluster_id), now
+        )
         if not targets:
             self._note_obstacle(cluster_id, wait, "each server at home is not ready, or has failed twice within a day")
         return targets
@@ -104,7 +106,7 @@ class Homes:
         for target in targets:
             options = RecoveryOptions(target, reason="back to the home of the primary after a failover")
             try:
-                await self._app.requests.start_on(
+                await self._app.requests.promotions.start_on(
                     record.cluster_id, RecoveryKind.SWITCHOVER, options, "", homes.OWNER, Precondition(record.epoch)
                 )
             except DomainError as refusal:

@@ -179,7 +179,7 @@ class PlannedWorkRequests:
 
         def plan(place: JobContext) -> tuple[Sequence[InstanceKey], Sequence[str]]:
             """Return the servers to take out of service, and the effects; none while other work is running."""
-            is_busy = self._state.open_record(place.record.cluster_id) is not None
+            is_busy = self._state.journal.open_record(place.record.cluster_id) is not None
             if not dry_run and is_busy:
                 return (), ()
             keys, due = servers[place.record.cluster_id], place.primary.key if dry_run and not is_busy else None
@@ -283,7 +283,7 @@ class PlannedWorkRequests:
         """
         if place.primary.key in leaving and not terms.force:
             successor = terms.successor and place.server(terms.successor).key
-            if problem := await self._app.requests.why_no_writer(place.situation, successor):
+            if problem := await self._app.requests.promotions.why_no_writer(place.situation, successor):
                 raise WorkRefused(f"{place.primary.key} is the primary, and {problem}")
 
     async def cancel_roll(self, cluster: str) -> Progress:
@@ -338,7 +338,7 @@ class PlannedWorkRequests:
             if (host := self._node.agents.copy_host(endpoint)) is None or not host.obstacle:
                 break
             await asyncio.sleep(1)
-        plan = await self._app.requests.plan_rebuild_as_member(
+        plan = await self._app.requests.attachments.plan_rebuild_as_member(
             drains.predict_prepared_server(place, endpoint, version), place.record
         )
         refusal = plan.refusal_reason if plan.refusal is not None else ""
@@ -425,7 +425,7 @@ class PlannedWorkRequests:
         failed router check does not: the failover after the shutdown would have the same routing problem, and might
         lose transactions.
         """
-        if (own := self._state.records.get(request_id)) is not None:
+        if (own := self._state.journal.records.get(request_id)) is not None:
             if own.open:
                 return ""
             switchover = own.recovery
@@ -443,7 +443,7 @@ class PlannedWorkRequests:
             choose_successor=True, reason="the server is being stopped", force=True, kill_long_writes=True
         )
         try:
-            await self._app.requests.start_on(
+            await self._app.requests.promotions.start_on(
                 record.cluster_id, RecoveryKind.SWITCHOVER, options, request_id, owner, Precondition(record.epoch)
             )
         except (PlanRefused, ObserveOnly) as refusal:
@@ -530,7 +530,7 @@ class PlannedWorkRequests:
 
     def _running(self, cluster_id: str) -> str:
         self._node.require_lease()
-        if (recovery := self._state.open_recovery(cluster_id)) is None:
+        if (recovery := self._state.journal.open_recovery(cluster_id)) is None:
             return ""
         progress = self._node.executor.progress(recovery.failed)
         if recovery.change_kind is ChangeKind.DRAIN_CLIENTS:
@@ -562,23 +562,30 @@ class PlannedWorkRequests:
             case CloseSessions(drain, timeout):
                 request = ChangeRequest(ChangeKind.DRAIN_CLIENTS, drain.endpoint, timeout=timeout, owner=drain.owner)
                 try:
-                    await requests.change(replace(request, request_id=drain.recovery_id, reason=drain.reason))
+                    await requests.changes.change(replace(request, request_id=drain.recovery_id, reason=drain.reason))
                 except ChangeRefused as refusal:
                     raise WorkRefused(f"the sessions on {drain.endpoint} were not closed: {refusal}") from None
                 return []
         entry = move.drain
         try:
             if isinstance(move, Copy):
-                await requests.start_rebuild(entry.endpoint, record.cluster_id, entry.recovery_id, entry.owner, epoch)
+                await requests.attachments.start_rebuild(
+                    entry.endpoint, record.cluster_id, entry.recovery_id, entry.owner, epoch
+                )
                 return [f"the copy to {entry.endpoint} has started: recovery {entry.recovery_id}"]
             options = RecoveryOptions(
                 move.successor, reason=entry.reason, wait_for_writes=_WAIT_FOR_WRITES, force=move.force
             )
             kind = RecoveryKind.SWITCHOVER
             async with self._starting:
-                if sum(other.recovery.kind is kind for other in self._state.open_records()) >= _SWITCHOVERS_AT_ONCE:
+                if (
+                    sum(other.recovery.kind is kind for other in self._state.journal.open_records())
+                    >= _SWITCHOVERS_AT_ONCE
+                ):
                     raise RecoveryOpen(record.cluster_id, "of another cluster")
-                await requests.start_on(record.cluster_id, kind, options, entry.recovery_id, entry.owner, epoch)
+                await requests.promotions.start_on(
+                    record.cluster_id, kind, options, entry.recovery_id, entry.owner, epoch
+                )
         except PlanRefused as refusal:
             await self.update(record.cluster_id, lambda work: work.without_drained(entry.endpoint))
             raise WorkRefused(str(refusal)) from None
@@ -587,7 +594,7 @@ class PlannedWorkRequests:
     async def _change(self, move: Change) -> str:
         """Run a topology change; return the error message, or empty on success."""
         try:
-            error = await self._app.requests.ensure(move.request)
+            error = await self._app.requests.changes.ensure(move.request)
         except ChangeRefused as refusal:
             error = str(refusal)
         return error and f"{move.request.instance} was not changed: {error}"
@@ -623,7 +630,7 @@ class PlannedWorkRequests:
             self._health.get(job.cluster_id),
             {blocked.instance: f"{blocked.reason}; {blocked.advice.text}" for blocked in waits},
             not node.policies.why_not_reconciled(primary),
-            self._state.recovery,
+            self._state.journal.recovery,
             str(new_uuid()),
             dict(job.software),
             self._state.errant_content,

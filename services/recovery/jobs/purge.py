@@ -207,14 +207,14 @@ class BinaryLogs:
         return total
 
     def _why_not_now(self, server: Instance) -> str:
-        running = self._state.open_recovery(server.cluster_id)
+        running = self._state.journal.open_recovery(server.cluster_id)
         if running and running.change_kind is not ChangeKind.PURGE_BINARY_LOGS and not running.admits_purge(server.key):
             return f"a {running.kind.value.replace('_', ' ')} of {running.failed} is running"
         # A drained replica still logs every write.
         return self._node.policies.why_not_reconciled(server, despite_drain=True)
 
     def _last_failure(self, server: Instance) -> str:
-        history = reversed(self._state.history_of(server.cluster_id))
+        history = reversed(self._state.journal.history_of(server.cluster_id))
         steps = (step for recovery in history for step in reversed(recovery.steps) if step.instance == server.key)
         last = next((step for step in steps if step.state.ended and step.get_operations(PurgeBinaryLogs)), None)
         return f"the last purge has failed: {last.error}" if last is not None and last.error else ""
@@ -223,7 +223,7 @@ class BinaryLogs:
         """Request a purge. Planning it reads the members and the logs again."""
         try:
             async with self._purging[server.cluster_id]:
-                error = await self._requests.ensure(request)
+                error = await self._requests.changes.ensure(request)
         except DomainError as refusal:
             error = str(refusal)
         if error:

@@ -62,7 +62,7 @@ class ServerKeys:
         self._replicated: dict[InstanceKey, str] = {}
         self._local: dict[InstanceKey, str] = {}
         self._complete = False
-        self._may_write = self._may_replace = False
+        self._may_replace = False
 
     def apply(self, message: pb.WatchRegistryResponse, first: bool) -> None:
         """Apply a message of `WatchRegistry`; `first`: it is the first one of its stream."""
@@ -79,8 +79,6 @@ class ServerKeys:
                     if (local := self._local.get(server, pin)) == pin or not extends(local, pin):
                         self._local.pop(server, None)
             self._complete = message.complete or (self._complete and not first)
-            # A node of an older release would not find its server's key in a pin that has a certificate.
-            self._may_write = message.group_version >= GroupVersion.V0_4
             self._may_replace = message.group_version >= GroupVersion.V0_5
 
     async def unpin(self, store: PinStore, server: InstanceKey) -> None:
@@ -134,7 +132,7 @@ class ServerKeys:
         while True:
             await asyncio.sleep(_IDLE_S)
             with self._lock:
-                unwritten = list(self._local.items()) if self._may_write else []
+                unwritten = list(self._local.items())
             for begin in range(0, len(unwritten), _AT_ONCE):
                 await asyncio.gather(*(self._write_pin(store, *pin) for pin in unwritten[begin : begin + _AT_ONCE]))
                 await asyncio.sleep(_PAUSE_S)

@@ -19,7 +19,6 @@ from google.protobuf.message import Message
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.mysql.dialect import flavor_of
-from services.shared.offline.plain_json import parse_dict
 from services.shared.topology.convert import flavor_from_proto, flavor_to_proto, key_from_proto, snapshot_from_proto
 from services.shared.topology.gtid import GtidSet
 from services.shared.topology.key import DETACHED, InstanceKey
@@ -186,7 +185,7 @@ def _message[MessageT: Message](value: Any, kind: type[MessageT], path: Path) ->
     if not isinstance(value, dict):
         raise SnapshotFileError(path, "expected an object {…}")
     try:
-        return parse_dict(value, kind)
+        return json_format.ParseDict(value, kind())
     except (json_format.ParseError, TypeError, AttributeError, ValueError, OverflowError) as error:
         raise SnapshotFileError(path, " ".join(str(error).split()).rstrip(".")) from None
 

@@ -75,7 +75,7 @@ MIN_LENIENT_TIMEOUT: Final = timedelta(seconds=2)
 deadlines of probes and periods of heartbeats are made for it."""
 
 
-def _field(default: Any, summary: str, option: str = "", *, since: GroupVersion = GroupVersion.V0_3) -> Any:
+def _field(default: Any, summary: str, option: str = "", *, since: GroupVersion = GroupVersion.V0_4) -> Any:
     """Declare a field with the help of its command-line option, and the option's name if that differs.
 
     The field can be set from group version `since` on: a leader of an earlier release would ignore it.
@@ -319,6 +319,7 @@ def _combine_policies(registry: Registry, cluster_id: str, instance: InstanceKey
                 sources.pop("repair_intermediates", None)
             values |= overrides
             sources |= dict.fromkeys(overrides, policies[scope])
+    # Consensus replays older entries of its log with their version, and each must keep its outcome.
     if "durability" not in values and registry.group_version >= GroupVersion.V0_4:
         values = _choose_default_values(registry.durability.get(cluster_id), sources) | values
     is_strict = "durability" in values and values["durability"].is_strict

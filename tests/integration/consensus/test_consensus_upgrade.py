@@ -13,7 +13,7 @@ from services.shared.runtime.rpc.status import parse_error
 from tests.integration.consensus.operating import Writer, add
 
 SPOKEN = "PRIMACY_CONSENSUS_MAX_GROUP_VERSION"
-OLD, NEW = "3", "4"
+OLD, NEW = "4", "5"
 
 
 async def speaks(member: MemberProcess, version: int) -> None:
@@ -70,19 +70,19 @@ async def test_group_speaks_a_newer_version_once_all_voters_do_and_refuses_who_i
         stack.push_async_callback(writer.close)
         await writer.count(20)
         with pytest.raises(grpc.aio.AioRpcError) as refused:
-            await new.group.RaiseGroupVersion(pb.RaiseGroupVersionRequest(version=4), timeout=10)
+            await new.group.RaiseGroupVersion(pb.RaiseGroupVersionRequest(version=5), timeout=10)
         error = parse_error(refused.value)
         assert error.reason == "VERSION_NOT_SUPPORTED"
-        assert {(await member.status()).group_version for member in group.members} == {3}
+        assert {(await member.status()).group_version for member in group.members} == {4}
 
         restart(old, NEW)
         for member in group.members:
-            await speaks(member, 4)
+            await speaks(member, 5)
         await writer.count(20)
 
         # A release that is rolled back too late is refused, by everybody and by name; the group goes on.
         restart(old, OLD)
-        refusal = f"the group uses version 4, but member {old.member_id} supports only 1..3"
+        refusal = f"the group uses version 5, but member {old.member_id} supports only 1..4"
         await logs(new, refusal)
         await logs(old, refusal)
 
@@ -104,12 +104,12 @@ async def test_member_that_is_too_old_is_not_taken_in(tmp_path: Path) -> None:
     extra = {"profile": "wan", "max_group_version": NEW}
     async with contextlib.AsyncExitStack() as stack, consensus_group(tmp_path, extra=extra) as group:
         leader = await group.start()
-        await speaks(leader, 4)  # A new group does not wait for `version_stable`.
+        await speaks(leader, 5)  # A new group does not wait for `version_stable`.
         late = await group.joiner(stack, 4)
         late.environment[SPOKEN] = OLD
         late.start()
         await add(leader, late)
-        await logs(leader, "the group uses version 4, but member 4 supports only 1..3")
+        await logs(leader, "the group uses version 5, but member 4 supports only 1..4")
         found = {member.member_id: member for member in (await leader.status()).members}
         assert found[4].kind == pb.MEMBER_KIND_LEARNER
         assert (await answers(late)).commit_index == 0
@@ -127,4 +127,4 @@ async def test_new_group_has_the_newest_version_without_its_last_founder(tmp_pat
     async with consensus_group(tmp_path, extra={"max_group_version": NEW}) as group:
         for member in group.members[:2]:
             member.start()
-        await speaks(group.members[0], 4)
+        await speaks(group.members[0], 5)

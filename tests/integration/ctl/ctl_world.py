@@ -63,7 +63,6 @@ class FakeNode:
     answers: dict[str, Any] = field(default_factory=dict)
     asked: list[tuple[str, Any]] = field(default_factory=list)
     down: frozenset[Service] = frozenset()
-    status_count: int = 0
 
     def answer(self, name: str, request: Any) -> Any:
         """Return what is set for an RPC, or raise it."""
@@ -235,7 +234,6 @@ def _all_methods(node: FakeNode, file: Any) -> Any:
 def _consensus(node: FakeNode, server: GrpcServer) -> None:
     class Group(consensus_pb2_grpc.GroupServiceServicer):
         async def GetStatus(self, request: Any, _: Any) -> consensus_pb2.GetStatusResponse:
-            node.status_count += 1
             return node.answers.get("GetStatus", FOLLOWER)  # type: ignore[no-any-return]
 
     class Registry(registry_pb2_grpc.RegistryServiceServicer):

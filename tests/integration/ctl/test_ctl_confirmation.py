@@ -2,7 +2,6 @@
 
 import pytest
 from primacy.advice.v1.impact_pb2 import Consequence, Impact
-from primacy.consensus.v1.consensus_pb2 import GetStatusResponse
 from primacy.recovery.v1 import cluster_pb2, planned_work_pb2, policy_pb2, recovery_pb2, topology_pb2
 
 from lab.nodes.suite import free_base_port
@@ -73,25 +72,3 @@ async def test_drain_needs_no_confirmation_on_a_node_that_describes_no_plan() ->
 async def test_yes_skips_the_plan() -> None:
     _, _, (request,) = await run("server rebuild a --yes", COMMANDS["server rebuild a"], "n")
     assert not request.HasField("confirmed")
-
-
-@pytest.mark.parametrize(("answer", "count"), [("n", 0), ("y", 1)])
-async def test_node_that_would_carry_out_a_dry_run_gets_none(answer: str, count: int) -> None:
-    answers = {"Acknowledge": policy_pb2.AcknowledgeResponse(), "GetStatus": GetStatusResponse(group_version=3)}
-    async with running(FakeNode(NodeAddress("127.0.0.1", free_base_port(1)), answers)) as node:
-        await at_terminal(f"acknowledge --all --reason test --nodes {node.node}", answer)
-    assert [request.validate_only for name, request in node.asked if name == "Acknowledge"] == [False] * count
-
-
-async def test_group_version_is_read_once() -> None:
-    answers = {
-        "Acknowledge": policy_pb2.AcknowledgeResponse(impact=LOSS),
-        # Without a leader, the command would repeat its request for as long as an election may take.
-        "GetStatus": GetStatusResponse(group_version=4, leader={"name": "node1"}, applied_index=1),
-    }
-    counts = []
-    for option in ("--yes", ""):
-        async with running(FakeNode(NodeAddress("127.0.0.1", free_base_port(1)), answers)) as node:
-            await at_terminal(f"acknowledge --all --reason test {option} --nodes {node.node}", "y")
-        counts.append(node.status_count)
-    assert counts[1] == counts[0] + 1

@@ -10,7 +10,6 @@ from lab import Lab
 from lab.eventually import eventually
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.settings import ExecutorSettings
-from services.recovery.health.accounts import ReplicationUser, build_replication_users_query
 from services.shared.mysql.account_sql import account_statements
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.privileges import (
@@ -19,6 +18,7 @@ from services.shared.mysql.privileges import (
     RECOVERY_TASKS,
     missing_privileges,
 )
+from services.shared.mysql.replication_users import ReplicationUser, build_replication_users_query
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 

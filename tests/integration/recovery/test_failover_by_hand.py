@@ -42,7 +42,7 @@ async def test_dead_server_that_is_named_is_replaced_whatever_hooks_say_and_fenc
         never_seen(node_state, p)
 
         async def fail_over(number: int, options: RecoveryOptions) -> JournalRecord:
-            await node.app.requests.start_on(p.endpoint, RecoveryKind.FORCED_FAILOVER, options, "", "ada")
+            await node.app.requests.promotions.start_on(p.endpoint, RecoveryKind.FORCED_FAILOVER, options, "", "ada")
             return await node.closed(number)
 
         try:

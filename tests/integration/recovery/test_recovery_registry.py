@@ -116,11 +116,13 @@ async def test_switch_is_a_blocker_and_lifting_it_lets_the_recovery_begin(beside
     await eventually(lambda: blocked() == [BlockerKind.RECOVERIES_DISABLED], within=20)
     (told,) = beside.app.blocked("")
     assert "ada (night shift)" in told.reason
-    assert beside.node_state.records == {}
+    assert beside.node_state.journal.records == {}
     await beside.switch("on")
     await eventually(lambda: beside.node_state.registry.recoveries_off is None, within=10)
     beside.probe()
-    closed = await eventually(lambda: [each for each in beside.node_state.records.values() if not each.open], within=20)
+    closed = await eventually(
+        lambda: [each for each in beside.node_state.journal.records.values() if not each.open], within=20
+    )
     assert closed[0].recovery.state is RecoveryState.SUCCEEDED
     assert closed[0].recovery.failed == P
 
@@ -129,7 +131,7 @@ async def test_switch_is_a_blocker_and_lifting_it_lets_the_recovery_begin(beside
         closed[0].recovery.recovery_id, token, 2, "freeze", "a:3306", "STOP REPLICA", "lost", datetime.now(UTC)
     )
     beside.stops(stop)
-    noted = await eventually(lambda: beside.node_state.records[stop.recovery_id].recovery.stops, within=10)
+    noted = await eventually(lambda: beside.node_state.journal.records[stop.recovery_id].recovery.stops, within=10)
     assert [(each.step, each.statement, each.outcome_known) for each in noted] == [(2, "STOP REPLICA", False)]
 
     # The promotion keeps the next one back until somebody has taken note of it.
@@ -143,7 +145,7 @@ async def test_switch_is_a_blocker_and_lifting_it_lets_the_recovery_begin(beside
     decide = beside.app.operator_actions
     assert await decide.acknowledge("ada", "seen", RecoverySelection(cluster_id="shop")) == 1
     assert await decide.acknowledge("bob", "me too", RecoverySelection()) == 0
-    kept = await eventually(lambda: beside.node_state.records[stop.recovery_id].acknowledgement, within=10)
+    kept = await eventually(lambda: beside.node_state.journal.records[stop.recovery_id].acknowledgement, within=10)
     assert kept is not None
     assert (kept.owner, kept.reason) == ("ada", "seen")
     assert closed_gates() == ["switch"]

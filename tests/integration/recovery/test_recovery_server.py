@@ -88,7 +88,7 @@ async def test_short_id_names_a_recovery(served: Served) -> None:
     served.node.echo()
     assert (await served.stub.GetRecovery(request)).recovery.recovery_id == REQUEST
 
-    records = served.node.node_state.records
+    records = served.node.node_state.journal.records
     records[REQUEST.replace("aa", "bb")] = records[REQUEST]
     assert (await refused(served.stub.GetRecovery(request)))[1] == "INVALID_FIELD"
 
@@ -98,7 +98,7 @@ async def test_last_message_of_a_watch_is_the_result(served: Served) -> None:
     await served.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED))
     await served.node.closed()
     served.node.echo()
-    records = served.node.node_state.records
+    records = served.node.node_state.journal.records
     closed = records[REQUEST]
     records[REQUEST] = replace(closed, open=True)
     states = []

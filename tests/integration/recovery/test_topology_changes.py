@@ -188,7 +188,7 @@ async def test_replicas_are_regrouped_and_swapped(lab: Lab, flavor: Flavor) -> N
         await eventually(lambda: has(r2, written + 1), within=30)
         await node_state.look()
         p.kill()
-        assert done(await node_state.app.requests.change(node_state.request(ChangeKind.REGROUP_REPLICAS, p)))
+        assert done(await node_state.app.requests.changes.change(node_state.request(ChangeKind.REGROUP_REPLICAS, p)))
         assert await source_of(r1) == r2.port
         await eventually(lambda: has(r1, written + 1), within=30)
 

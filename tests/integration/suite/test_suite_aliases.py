@@ -106,7 +106,7 @@ async def upgrade_under_alias(servers: NamedServers, checkout: str) -> None:
     ) as suite:
         before = await agreed(suite, ALIAS)
         servers.set_name("db-p", servers.addresses["p"])
-        for node in suite.nodes:  # Nodes of 0.2.0 are refused, so all are upgraded together.
+        for node in suite.nodes:  # Such nodes are refused, so all are upgraded together.
             node.kill()
         for node in suite.nodes:
             for process in node.processes.values():

@@ -60,12 +60,12 @@ class ChangeWorld:
     async def plan(self, *asked: Any, **facts: Any) -> ChangePlan:
         """Plan a change as the topology is now."""
         await self.look()
-        return await self.app.requests.plan_change(self.request(*asked, **facts))
+        return await self.app.requests.changes.plan_change(self.request(*asked, **facts))
 
     async def change(self, *asked: Any, **facts: Any) -> Recovery:
         """Carry a change out as the topology is now."""
         await self.look()
-        return await self.app.requests.change(self.request(*asked, **facts))
+        return await self.app.requests.changes.change(self.request(*asked, **facts))
 
 
 @asynccontextmanager

@@ -1,4 +1,4 @@
-"""The command line checks its settings without pydantic, and accepts only what `CtlSettings` accepts."""
+"""The settings with which the command line calls the nodes."""
 
 from datetime import timedelta
 from pathlib import Path
@@ -6,26 +6,10 @@ from pathlib import Path
 import pytest
 
 from services.ctl.certificates import Authority
-from services.ctl.client_settings import CHECKS, ClientSettings, passes_checks, read_client_settings
+from services.ctl.client_settings import KEYS, ClientSettings, read_client_settings
 from services.ctl.settings import CtlSettings
-from services.shared.runtime.config.configuration import read_settings, setting_keys
+from services.shared.runtime.config.configuration import setting_keys
 from services.shared.runtime.config.nodes import NodeAddress
-from services.shared.runtime.config.sources import InvalidSettings
-
-_VALUES = (
-    '""',
-    '"text"',
-    '"true"',
-    '"yes"',
-    '"a\\nb"',
-    '"db1:99999"',
-    '"/absent/file"',
-    "true",
-    "1",
-    "7",
-    '["a"]',
-    "[1]",
-)
 
 
 def environment(directory: Path, *lines: str) -> dict[str, str]:
@@ -33,24 +17,30 @@ def environment(directory: Path, *lines: str) -> dict[str, str]:
     return {"PRIMACY_CONFIG": str(directory / "primacy.toml")}
 
 
-def test_each_setting_has_a_check() -> None:
-    assert CHECKS.keys() == set(setting_keys(CtlSettings).values())
+def test_each_setting_is_known() -> None:
+    assert setting_keys(CtlSettings) == KEYS
 
 
-@pytest.mark.parametrize("key", [*CHECKS, "adress", "ctl.log_level"])
-def test_checks_pass_no_mistake(key: str, tmp_path: Path) -> None:
-    variable = "PRIMACY_CTL_" + key.removeprefix("ctl.").replace(".", "_").upper()
-    for value in _VALUES:
-        for environ in (environment(tmp_path, f"{key} = {value}"), {"PRIMACY_CONFIG": "", variable: value.strip('"')}):
-            try:
-                settings = read_settings(CtlSettings, environ)
-            except InvalidSettings:
-                assert not passes_checks(environ), value
-            else:
-                assert read_client_settings(environ).local_address == settings.address.local(settings.bind)
+@pytest.mark.parametrize(
+    ("line", "problem"),
+    [
+        ('adress = "db1"', "adress: unknown setting; did you mean address?"),
+        ('address = "db1:99999"', "address: "),
+        ('ctl.token_file = "/absent/file"', "ctl.token_file: /absent/file cannot be read"),
+        ('tls.ca_file = "/absent/file"', "tls: set all of"),
+    ],
+)
+def test_mistake_is_named_with_its_place(line, problem, tmp_path, capsys) -> None:
+    with pytest.raises(SystemExit, match="78"):
+        read_client_settings(environment(tmp_path, line))
+    assert f"primacy.toml:1: {problem}" in capsys.readouterr().err
 
 
-def test_file_of_an_installed_node_passes_the_checks(tmp_path: Path) -> None:
+def test_mistake_in_a_setting_that_no_call_needs_does_not_stop_a_command(tmp_path) -> None:
+    assert read_client_settings(environment(tmp_path, 'log_level = "loud"')) == ClientSettings()
+
+
+def test_file_of_an_installed_node_is_read(tmp_path: Path) -> None:
     files = Authority.create(tmp_path).issue("node1", ["node1"], timedelta(days=1))
     environ = environment(
         tmp_path,
@@ -59,7 +49,6 @@ def test_file_of_an_installed_node_passes_the_checks(tmp_path: Path) -> None:
         *("[mysql]", 'user = "primacy"', "[discovery]", 'seeds = ["db1"]'),
     ) | {"PRIMACY_CTL_TOKEN": "primacy_abc", "PRIMACY_ALL_TRACE_URL": "https://traces/{trace_id}"}
 
-    assert passes_checks(environ)
     assert read_client_settings(environ) == ClientSettings(
         NodeAddress("node1", 15000), "", (files.ca, files.key, files.cert), "primacy_abc", "https://traces/{trace_id}"
     )

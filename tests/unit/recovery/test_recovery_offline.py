@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from lab.nodes.command_line import primacy
-from services.ctl.message_json import as_json
+from services.ctl.output import json_line
 from services.recovery import offline
 from services.recovery.messages.convert import plan_to_proto
 from services.shared.topology.convert import snapshot_to_proto
@@ -15,6 +15,10 @@ from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.topologies import gtids, planned, primary, replica, snapshot
 
 SERVERS = (primary(), replica("a"), replica("b", 90, data_center="west"))
+
+
+def as_json(message):
+    return json.loads(json_line(message))
 
 
 def written(tmp_path: Path, **more: Any) -> Path:

@@ -137,7 +137,7 @@ class Machine:
         self.journal = Journal(_recoveries(rows))
         self.directory = PrimaryDirectory(rows, mark.applied_index)
         self.clusters = ClusterRecords(rows.get(CLUSTERS, ()), mark.applied_index)
-        self.registry = Registry(rows, lambda: self.group.version)
+        self.registry = Registry(rows, lambda: self.group.logged_version)
         self.group = GroupTable(rows)
         self.audit = AuditLog(rows.get(AUDIT, ()))
         self._requests = RequestTable(RequestRecord(*row) for row in rows.get(REQUESTS, ()))

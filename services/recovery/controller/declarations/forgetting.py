@@ -26,7 +26,6 @@ from services.recovery.core.rules.decision.evidence import may_have_only_copy
 from services.recovery.ports import FleetStore, Monitoring
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.group.record import Pause
-from services.shared.group_version import GroupVersion
 from services.shared.narration.work import describe_forgetting
 from services.shared.registry.items import Registry, permanent_of
 from services.shared.runtime.clock import utc_now
@@ -131,7 +130,7 @@ class Forgetting:
         """Store the promotion rule of a moved MariaDB server, which has it only while its former address is known."""
         registry = self._state.registry
         writes = list_inherited_rules(registry, self._state.snapshot, key)
-        if writes and registry.group_version >= GroupVersion.V0_4:
+        if writes:
             request = WriteDeclarationsRequest(
                 fencing_token=self._records.token(),
                 expected_version=registry.declared_version,

@@ -88,7 +88,7 @@ class Records:
                 with journal_errors_as_unavailable():
                     return await attempt()
             except (RecordChanged, RecoveryOpen) as error:
-                running = self._state.recovery(error.recovery_id) if isinstance(error, RecoveryOpen) else None
+                running = self._state.journal.recovery(error.recovery_id) if isinstance(error, RecoveryOpen) else None
                 if utc_now() > deadline or (running is not None and not _is_housekeeping(running)):
                     raise
             await asyncio.sleep(AGAIN_S)
@@ -117,7 +117,7 @@ class Records:
         return Outcome(record.cluster_id, declaration, record)
 
     async def change(self, request: ChangeRequest) -> None:
-        if error := await self.app.requests.ensure(request):
+        if error := await self.app.requests.changes.ensure(request):
             raise DeclarationRefused(f"{request.instance} could not be changed: {error}")
 
     def token(self) -> int:
@@ -150,7 +150,7 @@ class Records:
 
     def idle(self, record: ClusterRecord) -> ClusterRecord:
         """Return the record, or raise `RecoveryOpen`: while a recovery runs, only that recovery may change roles."""
-        self._state.require_idle(record.cluster_id)
+        self._state.journal.require_idle(record.cluster_id)
         return record
 
     def require_unchanged(self, record: ClusterRecord) -> None:

@@ -37,7 +37,7 @@ class Roles:
             record = self._records.record_of(cluster)
             until = advised.resume(cluster).that().text if pause.end_time is None else moment(pause.end_time)
             effects = [f"nothing is failed over, fenced or rejoined automatically until {until}"]
-            if (running := self._state.open_recovery(record.cluster_id)) is not None:
+            if (running := self._state.journal.open_recovery(record.cluster_id)) is not None:
                 effects.append(f"recovery {running.recovery_id} is running, and continues")
             return await self._records.apply(
                 record, Declaration(tuple(effects), RecordUpdate(pause=pause)), dry_run=dry_run
@@ -121,7 +121,7 @@ class Roles:
                 return replace(outcome, impact=impact)
             for rival in rivals:
                 request = ChangeRequest(ChangeKind.SET_READ_ONLY, rival, keep_open=True, owner=owner)
-                if error := await self._records.app.requests.ensure(request):
+                if error := await self._records.app.requests.changes.ensure(request):
                     raise DeclarationRefused(f"{rival} could not be made read-only: {error}")
                 stopped.append(rival)
             return await attempt()  # Only readings from after the last write show the whole loss.

@@ -101,7 +101,10 @@ class Standbys:
             is_copied = any(
                 note.endpoint == top.key and note.role is Role.DIVERGED for note in declaration.update.notes
             )
-            if is_copied and (plan := await self._records.app.requests.plan_rebuild_as_member(top, record)).refusal:
+            if (
+                is_copied
+                and (plan := await self._records.app.requests.attachments.plan_rebuild_as_member(top, record)).refusal
+            ):
                 raise DeclarationRefused(plan.refusal_reason)
             if top.read_only is not True and top.key not in stopped:
                 stopped.append(top.key)
@@ -194,7 +197,7 @@ class Standbys:
         deadline, is_requested = utc_now() + _ATTACHMENT, False
         while utc_now() < deadline:
             member = self._state.member_at(record.cluster_id, key)
-            is_idle = self._state.open_record(record.cluster_id) is None
+            is_idle = self._state.journal.open_record(record.cluster_id) is None
             if member is not None and member.role is Role.REPLICA:
                 return f"{key} replicates from {record.endpoint}"
             # The end of the rejoin may reach this node before the new role, so only the record shows a failure.
@@ -202,7 +205,7 @@ class Standbys:
                 break
             if is_idle and not is_requested and self._records.instance_at(key).cluster_id == record.cluster_id:
                 with suppress(DomainError):  # The record is written; the blockers show what is left to do.
-                    await self._records.app.requests.start_rejoin(key, "", owner)
+                    await self._records.app.requests.attachments.start_rejoin(key, "", owner)
                     is_requested = True
             await asyncio.sleep(AGAIN_S)
         return f"{key} does not replicate from {record.endpoint} yet: {advised.rejoin(key).text} shows why"

@@ -1,1 +1,1 @@
-"""The safety checks of recoveries, such as a single writer and no avoidable loss; see `docs/reference/safety.md`."""
+"""What must hold before a step enables writes or deletes data. Pure. Begin with `README.md`."""

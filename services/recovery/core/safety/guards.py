@@ -1,23 +1,24 @@
 """The guards: what must hold before a step enables writes or deletes a relay log. Pure.
 
-The executor reads the servers, and then calls `check_step`. The guards take no verdict from a plan: they apply the same
-rules as the planner, to their own readings. So a fault of the planner can refuse a failover, but cannot lose a write.
+The executor reads the servers, and then calls `check_step`. The guards apply the same rules as the planner, to their own
+readings, so they also refuse what a faulty planner has allowed.
 
 The loss of a failover is proven from the *frozen* situation: the readings after the replicas have stopped receiving.
 Later readings prove less. A candidate that fetches from a donor is no replica of the old primary any more, and a
-replica may die after it has passed on all that it had.
+replica may die after it has passed on all that it had. A new leader lacks these readings. It takes the proof from the
+journal, which gets only a choice that has passed `why_choice_loses`, and compares the successor with it.
 """
 
 from copy import replace
 from datetime import datetime
+from typing import Final
 
 from services.recovery.core.model.cluster.cluster import Cluster
 from services.recovery.core.model.cluster.situation import Situation, describe_unreachable, instance_of
-from services.recovery.core.model.plan import PlanRefusal
+from services.recovery.core.model.plan import NO_PROMOTION, AcknowledgedState, Loss, LossState, PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.servers.replicas import Replicas
-from services.recovery.core.model.step import Step
-from services.recovery.core.model.steps.catalogue import get_command_class
+from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.model.steps.command import GuardResult
 from services.recovery.core.safety.closed_writes import why_closed
 from services.recovery.core.safety.loss import as_former_replica, estimate_loss
@@ -30,17 +31,17 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import has_run_for
 
+_BY_CERTAINTY: Final = (LossState.PROVEN_NONE, LossState.BOUNDED, LossState.UNKNOWN)
 
-def is_guarded(step: Step, server: Instance, cluster: Cluster) -> bool:
+
+def needs_guard(step: Step, server: Instance, cluster: Cluster) -> bool:
     """Return whether the guards must check a step on this server."""
-    if not get_command_class(step).is_guarded:
-        return False
     return establishes_primary(step, cluster) or step.discards_relay_log(server)
 
 
 def establishes_primary(step: Step, cluster: Cluster) -> bool:
     """Return whether a step enables writes, or promotes a server in a cluster whose writes are closed."""
-    return step.enables_writes or (cluster.is_closed and get_command_class(step).promotes)
+    return step.enables_writes or (cluster.is_closed and step.kind is StepKind.PROMOTE)
 
 
 def check_step(
@@ -63,7 +64,7 @@ def check_step(
     if problem := why_never_writable(server) or why_second_writer(writers, automatic=situation.automatic):
         return GuardResult.of(step, PlanRefusal.PRIMARY_NOT_UNIQUE, problem)
 
-    if get_command_class(step).promotes:
+    if step.kind is StepKind.PROMOTE:
         problem = _why_promotion_loses(server, recovery, situation, frozen)
     elif not server.writable:  # The replicas of a writable one may have received more since it was read.
         problem = why_abandons(situation, server)
@@ -110,40 +111,49 @@ def _why_deletes_only_copy(step: Step, server: Instance, recovery: Recovery, sit
     return ""
 
 
-def why_choice_loses(frozen: Situation, successor: Instance) -> str:
+def why_choice_loses(frozen: Situation, successor: Instance, stated_loss: Loss) -> str:
     """Return why a failover must not even record its choice, or "" if the best case is within the allowed loss.
 
-    In the best case, the successor fetches all that the reachable replicas have. A new leader lacks the frozen
-    readings, so it relies on this check of a choice that it finds in the journal.
+    In the best case, the successor fetches all that the reachable replicas have.
     """
     replicas = Replicas(frozen.primary, frozen.replicas)
     available = (replicas.holdings[replica.key].everything for replica in replicas.reachable)
-    return _why_loss_forbidden(frozen, successor, _as_replica(successor, frozen).executed_gtids.including(*available))
+    return _why_loss_forbidden(
+        frozen, successor, _as_replica(successor, frozen).executed_gtids.including(*available), stated_loss
+    )
 
 
 def _why_promotion_loses(
     successor: Instance, recovery: Recovery, situation: Situation, frozen: Situation | None
 ) -> str:
     """Return why a promotion would lose more than the policy allows, or more than the recovery has stated."""
-    stated_loss = recovery.loss
+    stated_loss = recovery.loss or NO_PROMOTION
     if problem := why_abandons(situation, successor, stated_loss):
         return problem
     if frozen is not None:
         # The fetch from a donor may have given the successor drift.
         frozen = replace(frozen, cluster=frozen.cluster.with_drift(successor, situation.cluster.drift_of(successor)))
         gtids = _as_replica(successor, frozen).executed_gtids
-        return _why_loss_forbidden(frozen, instance_of(frozen.snapshot, successor.key), gtids)
-    # A new leader, or a switchover. The stated loss excuses what other servers have only if the policy allows it.
-    if stated_loss is not None and check_failover_loss(situation, successor, stated_loss):
-        return why_abandons(situation, successor)
-    return ""
+        return _why_loss_forbidden(frozen, instance_of(frozen.snapshot, successor.key), gtids, stated_loss)
+    # A new leader, or a switchover. The journal has the commits that the old primary can have acknowledged.
+    if stated_loss.acknowledged.state is AcknowledgedState.BOUNDED:
+        acknowledged_gtids = situation.without_imports(stated_loss.acknowledged.gtids)
+        if missing_gtids := (acknowledged_gtids - successor.executed_gtids - stated_loss.gtids).or_empty():
+            return f"{successor.key} lacks {missing_gtids}, which clients may have seen committed"
+    # The stated loss excuses what other servers have only if the policy allows it.
+    return why_abandons(situation, successor) if check_failover_loss(situation, successor, stated_loss) else ""
 
 
-def _why_loss_forbidden(frozen: Situation, successor: Instance, gtids: GtidSet) -> str:
+def _why_loss_forbidden(frozen: Situation, successor: Instance, gtids: GtidSet, stated_loss: Loss) -> str:
     successor = _as_replica(successor, frozen)
     frozen = frozen.with_readings([successor])
-    refusal = check_failover_loss(frozen, successor, estimate_loss(frozen, successor, gtids))
-    return "" if refusal is None else refusal[1]
+    loss = estimate_loss(frozen, successor, gtids)
+    if refusal := check_failover_loss(frozen, successor, loss):
+        return refusal[1]
+    is_less_certain = _BY_CERTAINTY.index(loss.state) > _BY_CERTAINTY.index(stated_loss.state)
+    if is_less_certain or (loss.gtids - stated_loss.gtids).or_empty():
+        return f"its plan understates the data loss ({loss.proof})"
+    return ""
 
 
 def _as_replica(successor: Instance, frozen: Situation) -> Instance:

@@ -291,10 +291,11 @@ def why_crash_may_lose(recovery: Recovery, server: Instance) -> str:
 
 
 def _has_all_it_acknowledged(replica: Instance, holding: ReplicaTransactions, failed: Instance, now: datetime) -> bool:
-    """Return whether `holding`, the GTIDs read from a replica, has every commit that it acknowledged by semi-sync.
+    """Return whether `holding`, the GTIDs read from a replica, counts as all that it acknowledged by semi-sync.
 
     That requires a known GTID set, and a responding replica that has not restarted since the last successful probe of
-    the primary `failed`: a restart can discard the relay log.
+    the primary `failed`: a restart can discard the relay log. `in_sync.py` notices other losses of a relay log, but not
+    of commits after that probe.
 
     Example:
     1. db2 acknowledges GTID 101, which is only in its relay log.

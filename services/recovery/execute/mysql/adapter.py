@@ -12,19 +12,32 @@ from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.servers.commit_times import Commit
 from services.recovery.core.model.servers.inventory import TableChange
 from services.recovery.execute.executor import StepExecutor
-from services.recovery.execute.mysql import queries, tables
+from services.recovery.execute.mysql import tables
 from services.recovery.execute.mysql.commit_times import commits_backwards
 from services.recovery.execute.mysql.connection import SqlSession, end_statement
 from services.recovery.execute.mysql.hosts import answered_attempt
+from services.recovery.execute.mysql.queries import (
+    accounts,
+    ahead,
+    appliers,
+    binary_logs,
+    channel_accounts,
+    clone,
+    details,
+    locks,
+    semi_sync,
+    server,
+    sessions,
+)
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.files import Export, export_to_directory
 from services.recovery.export.log_starts import LogHead, read_log_head
 from services.recovery.export.table_changes import table_changes
 from services.recovery.export.transactions import changes_data, log_start_time
-from services.recovery.health.accounts import build_password_hashes_query, has_other_password
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.errors import MysqlError
+from services.shared.mysql.replication_users import build_password_hashes_query, has_other_password
 from services.shared.mysql.tcp import ADDRESSES
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.exclusive_resource import Lock
@@ -44,71 +57,71 @@ _MAX_LOG_START_TIMES: Final = 10_000
 class MysqlSession(SqlSession):
     """A session on a MySQL or MariaDB server."""
 
-    statements_of = queries.statements_of
-    with_account = queries.with_account
-    read_server = queries.read_server
-    read_settings = queries.read_settings
-    read_semi_sync = queries.read_semi_sync
-    read_configuration = queries.read_configuration
-    read_flushing = queries.read_flushing
-    read_log_settings = queries.read_log_settings
-    auth_plugins = queries.auth_plugins
-    read_software = queries.read_software
-    read_details = queries.read_details
-    refusing_variables = queries.refusing_variables
-    wrote_since_start = queries.wrote_since_start
-    was_shut_down = queries.was_shut_down
-    end_of_log = queries.end_of_log
-    changes_data = queries.changes_data
-    next_gtid = queries.next_gtid
-    gtid_readiness = queries.gtid_readiness
-    disabled_events = queries.disabled_events
-    rescue_channel = queries.rescue_channel
-    wait_for_gtids = queries.wait_for_gtids
-    applier_activity = queries.applier_activity
-    uncommitted_applier_rows = queries.uncommitted_applier_rows
-    is_applier_idle = queries.is_applier_idle
-    waiting_appliers = queries.waiting_appliers
-    has_threads = queries.has_threads
-    has_half_transaction = queries.has_half_transaction
-    has_read_all = queries.has_read_all
-    clients = queries.clients
-    application_activity = queries.application_activity
-    count_commit_waits = queries.count_commit_waits
-    has_waiting_commits = queries.has_waiting_commits
-    waiting_statements = queries.waiting_statements
-    wait_cause = queries.wait_cause
-    uncommitted = queries.uncommitted
-    open_transactions = queries.open_transactions
-    count_xa_prepares = queries.count_xa_prepares
-    open_writes = queries.open_writes
-    row_lockers = queries.row_lockers
-    backup_lock_holders = queries.backup_lock_holders
-    lock_holders = queries.lock_holders
-    is_locked = queries.is_locked
-    lock_keeper = queries.lock_keeper
-    has_refused_writes = queries.has_refused_writes
-    waiting_writers = queries.waiting_writers
-    missing_privileges = queries.missing_privileges
-    missing_grants = queries.missing_grants
-    unbound_accounts = queries.unbound_accounts
-    privileged_clients = queries.privileged_clients
-    privileged_accounts = queries.privileged_accounts
-    backup_users = queries.backup_users
-    replication_account = queries.replication_account
-    stored_account = queries.stored_account
-    may_replicate = queries.may_replicate
-    active_plugins = queries.active_plugins
-    why_cannot_receive = queries.why_cannot_receive
-    why_cannot_donate = queries.why_cannot_donate
-    any_table = queries.any_table
+    missing_privileges = accounts.missing_privileges
+    missing_grants = accounts.missing_grants
+    unbound_accounts = accounts.unbound_accounts
+    privileged_clients = accounts.privileged_clients
+    privileged_accounts = accounts.privileged_accounts
+    backup_users = accounts.backup_users
+    statements_of = ahead.statements_of
+    rescue_channel = appliers.rescue_channel
+    wait_for_gtids = appliers.wait_for_gtids
+    applier_activity = appliers.applier_activity
+    uncommitted_applier_rows = appliers.uncommitted_applier_rows
+    is_applier_idle = appliers.is_applier_idle
+    waiting_appliers = appliers.waiting_appliers
+    has_half_transaction = appliers.has_half_transaction
+    has_read_all = appliers.has_read_all
+    wrote_since_start = binary_logs.wrote_since_start
+    was_shut_down = binary_logs.was_shut_down
+    end_of_log = binary_logs.end_of_log
+    changes_data = binary_logs.changes_data
+    next_gtid = binary_logs.next_gtid
+    gtid_position_at = binary_logs.gtid_position_at
+    why_cannot_receive = clone.why_cannot_receive
+    why_cannot_donate = clone.why_cannot_donate
+    any_table = clone.any_table
+    clone_history = clone.clone_history
+    change_count = clone.change_count
+    clone_progress = clone.clone_progress
+    read_details = details.read_details
+    row_lockers = locks.row_lockers
+    backup_lock_holders = locks.backup_lock_holders
+    lock_holders = locks.lock_holders
+    is_locked = locks.is_locked
+    lock_keeper = locks.lock_keeper
+    has_refused_writes = locks.has_refused_writes
+    waiting_writers = locks.waiting_writers
+    with_account = channel_accounts.with_account
+    replication_account = channel_accounts.replication_account
+    stored_account = channel_accounts.stored_account
+    may_replicate = channel_accounts.may_replicate
+    read_semi_sync = semi_sync.read_semi_sync
+    count_commit_waits = semi_sync.count_commit_waits
+    has_waiting_commits = semi_sync.has_waiting_commits
+    waiting_statements = semi_sync.waiting_statements
+    wait_cause = semi_sync.wait_cause
+    read_server = server.read_server
+    read_settings = server.read_settings
+    read_configuration = server.read_configuration
+    read_flushing = server.read_flushing
+    read_log_settings = server.read_log_settings
+    auth_plugins = server.auth_plugins
+    read_software = server.read_software
+    refusing_variables = server.refusing_variables
+    gtid_readiness = server.gtid_readiness
+    disabled_events = server.disabled_events
+    active_plugins = server.active_plugins
+    has_threads = sessions.has_threads
+    clients = sessions.clients
+    application_activity = sessions.application_activity
+    uncommitted = sessions.uncommitted
+    open_transactions = sessions.open_transactions
+    count_xa_prepares = sessions.count_xa_prepares
+    open_writes = sessions.open_writes
     table_engines = tables.table_engines
     referenced_tables = tables.referenced_tables
     have_rows = tables.have_rows
-    clone_history = queries.clone_history
-    change_count = queries.change_count
-    gtid_position_at = queries.gtid_position_at
-    clone_progress = queries.clone_progress
 
 
 class MysqlAdapter:
@@ -156,8 +169,8 @@ class MysqlAdapter:
 
     def has_expired_password(self, key: InstanceKey, user: str) -> bool:
         with suppress(MysqlError), self.session(key) as session:
-            accounts = queries.replication_accounts(session, user)
-            return bool(accounts) and all(account.has_expired for account in accounts)
+            users = channel_accounts.replication_accounts(session, user)
+            return bool(users) and all(account.has_expired for account in users)
         return False
 
     def has_other_password(self, key: InstanceKey, user: str, password: str) -> bool:

@@ -158,7 +158,7 @@ class HostAdmission:
             return None
         if primary.commit_wait or primary.semi_sync.lacks_replicas:
             return None
-        if state.open_record(cluster_id) or state.pause_of(cluster_id, now) or state.is_failing_over(now):
+        if state.journal.open_record(cluster_id) or state.pause_of(cluster_id, now) or state.is_failing_over(now):
             return None
         return None if self._node.policies.policy(cluster_id, primary.key).mode is Mode.OBSERVE else primary.key
 

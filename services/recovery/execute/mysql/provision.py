@@ -14,7 +14,7 @@ from services.recovery.core.model.errors import LeaseLost, WorkRefused
 from services.recovery.core.model.servers.replicate_from import FORMAT_ORDER
 from services.recovery.core.procedures.durability.startup_options import describe_needed_lines
 from services.recovery.core.procedures.engine.lease import LeaseGuard, to_nanoseconds
-from services.recovery.execute.mysql.queries import ANY_TABLE
+from services.recovery.execute.mysql.queries.clone import ANY_TABLE
 from services.recovery.ports import AdminLogin, CheckVersion
 from services.shared.mysql.account_sql import RUN, account_statements
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection

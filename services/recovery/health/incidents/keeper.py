@@ -110,7 +110,7 @@ class IncidentKeeper:
         """Yield the clusters with a new status or recovery, and those whose open incidents may change with time."""
         state, clusters, recovered = self._state, self._monitor.clusters, set[str]()
         if state.journal_index != self._journal_index:
-            changed = (record for record in state.records.values() if record.log_index > self._journal_index)
+            changed = (record for record in state.journal.records.values() if record.log_index > self._journal_index)
             recovered, self._journal_index = {record.recovery.cluster_id for record in changed}, state.journal_index
         earlier, self._tracked = self._tracked, {}
         for cluster_id in dict.fromkeys((*clusters, *filter(None, self._trackers))):
@@ -130,7 +130,7 @@ class IncidentKeeper:
     def _track(self, status: Status, now: datetime) -> None:
         tracker = self._trackers[status.cluster_id]
         before = {incident.incident_id: incident.SerializeToString() for incident in tracker.open}
-        history = self._state.history_of(status.cluster_id) if status.cluster_id else ()
+        history = self._state.journal.history_of(status.cluster_id) if status.cluster_id else ()
         for incident in tracker.update(status, history, now):
             key = incident.incident_id
             if self.leads and (key not in self.current or incident.HasField("end_time")):

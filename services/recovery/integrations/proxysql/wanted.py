@@ -8,8 +8,9 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
+from services.recovery.controller.cluster_cache import ClusterCache
 from services.recovery.controller.policy import Policies
-from services.recovery.controller.state import ClusterCache, NodeState
+from services.recovery.controller.state import NodeState
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.health.routers import report_misconfigured
@@ -108,7 +109,7 @@ class WantedClusters:
         for endpoint in (record.endpoint, *(member.endpoint for member in record.members)):
             names.setdefault(state.snapshot.known_as(endpoint), set()).add(endpoint)
 
-        running = state.open_recovery(cluster_id)
+        running = state.journal.open_recovery(cluster_id)
         is_replaced = running and running.kind in _REPLACING and running.failed in names[primary]
         status = OFFLINE_HARD if is_replaced else ONLINE if record.drain is None else OFFLINE_SOFT
         readable = self._readable.get(cluster_id, cluster_id, utc_now(), partial(Readers.of, state.snapshot, record))

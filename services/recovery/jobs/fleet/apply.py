@@ -213,7 +213,9 @@ class FleetRequests:
             fleet, requests = difference.fleet, self._records.app.requests
             key, primary = difference.cluster_keys.get(cluster_id, fleet.keys[cluster_id]), fleet.records[cluster_id]
             with suppress(DomainError):  # Its primary is not monitored.
-                plan = await requests.plan_durability(primary.endpoint, policy.durability, policy.degrade_after)
+                plan = await requests.durability.plan_durability(
+                    primary.endpoint, policy.durability, policy.degrade_after
+                )
                 is_own, is_unmet = policy.scope_of("durability") != FLEET, plan.refusal is PlanRefusal.NOT_SUPPORTED
                 if plan.refusal is PlanRefusal.PRIVILEGES_MISSING or (is_unmet and is_own):
                     path = (*(("clusters", key) if is_own else ()), "policy", "durability")

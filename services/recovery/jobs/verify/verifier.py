@@ -214,7 +214,7 @@ class Verifier:
             return False
         cluster = node.cluster(cluster_id)
         primary = cluster.primary.reading if cluster.primary is not None else None
-        if primary is None or node.state.open_record(cluster_id) is not None:
+        if primary is None or node.state.journal.open_record(cluster_id) is not None:
             return any(verification.is_running for verification in record.planned_work.verifications)
         stored = rules.get_recorded_verifications(cluster)
         known = rules.revalidate_verifications(cluster, stored)
@@ -268,7 +268,7 @@ class _Run:
 
     def _require_quiet(self) -> None:
         state = self._node.state
-        if state.open_record(self._cluster_id) is not None or state.is_failing_over(utc_now()):
+        if state.journal.open_record(self._cluster_id) is not None or state.is_failing_over(utc_now()):
             raise ComparisonWaits("a recovery is running")
 
     def _primary(self, cluster: Cluster) -> Instance:

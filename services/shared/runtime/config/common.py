@@ -1,4 +1,4 @@
-"""Validates the settings that all services have. It needs no pydantic, so the command line can use it, too."""
+"""Validates the settings that all services have."""
 
 import logging
 import os

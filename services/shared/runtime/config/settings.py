@@ -3,7 +3,6 @@
 import logging
 import os
 import ssl
-import sys
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 from importlib.metadata import entry_points
@@ -24,7 +23,6 @@ from services.shared.runtime.config.configuration import Internal, ModelSources,
 from services.shared.runtime.config.nodes import DEFAULT_ADDRESS, NodeAddress, Service
 from services.shared.runtime.config.sources import InvalidSettings
 from services.shared.runtime.config.values import (
-    EXIT_CONFIG,
     is_loopback,
     parse_duration,
     parse_host_port,
@@ -216,8 +214,7 @@ def load_settings[SettingsT: ServiceSettings](
             raise InvalidSettings(mistakes)
         return read_settings(kind, environ, internal)
     except InvalidSettings as invalid:
-        sys.stderr.write(f"{invalid}\n")
-        sys.exit(EXIT_CONFIG)
+        invalid.exit()
 
 
 def store_directory(service: Service, environ: Mapping[str, str]) -> Path | None:

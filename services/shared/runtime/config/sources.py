@@ -14,16 +14,17 @@ A service ignores the tables of other services, so a mistake in one does not sto
 
 import os
 import re
+import sys
 import tomllib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 lazy import difflib
 lazy import ssl
 
 from services.shared.runtime.config.nodes import Service
-from services.shared.runtime.config.values import ALL_SERVICES, config_path, read_text
+from services.shared.runtime.config.values import ALL_SERVICES, EXIT_CONFIG, config_path, read_text
 
 DATA_DIR: Final = Path("/var/lib/primacy")
 """Default of `data_dir` on a node that has a file."""
@@ -55,6 +56,11 @@ class InvalidSettings(ValueError):
     def __init__(self, mistakes: Sequence[ConfigError]) -> None:
         super().__init__("\n".join(map(str, mistakes)))
         self.mistakes = mistakes
+
+    def exit(self) -> NoReturn:
+        """Print the mistakes, and end the process with the exit code for a wrong configuration."""
+        sys.stderr.write(f"{self}\n")
+        sys.exit(EXIT_CONFIG)
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,7 +31,7 @@ def hello(**change: Any) -> pb.Hello:
         "incarnation": "i2",
         "configuration_index": 7,
         "group_version_min": 1,
-        "group_version_max": 3,
+        "group_version_max": 4,
         "raft_endpoint": "n2:14055",
     }
     return pb.Hello(**{**facts, **change})
@@ -73,9 +73,9 @@ def test_own_hello_says_what_this_member_is() -> None:
             id="claims-to-lead",
         ),
         pytest.param({"incarnation": "i9"}, None, "had store i2, not i9", id="lost-its-store"),
-        pytest.param({"group_version_max": 5, "group_version_min": 4}, None, "uses version 3", id="versions"),
-        pytest.param({"group_version_max": 2}, None, "0.2.0 or older; upgrade it", id="0.2.0"),
-        pytest.param({"group_version_max": 1}, None, "0.2.0 or older; upgrade it", id="0.1.0"),
+        pytest.param({"group_version_max": 6, "group_version_min": 5}, None, "uses version 4", id="versions"),
+        pytest.param({"group_version_max": 3}, None, "0.3.0 or older; upgrade it", id="0.3.0"),
+        pytest.param({"group_version_max": 1}, None, "0.3.0 or older; upgrade it", id="0.1.0"),
     ],
 )
 def test_stranger_is_refused_with_a_reason(change: dict[str, Any], names: frozenset[str] | None, says: str) -> None:
@@ -86,8 +86,8 @@ def test_stranger_is_refused_with_a_reason(change: dict[str, Any], names: frozen
 
 
 def test_member_that_cannot_speak_the_groups_version_is_refused() -> None:
-    handshake, _ = greeting_of(replace(VIEW, group_version=4))
-    with pytest.raises(PeerRefused, match="uses version 4"):
+    handshake, _ = greeting_of(replace(VIEW, group_version=5))
+    with pytest.raises(PeerRefused, match="uses version 5"):
         handshake.check(hello(), None)
 
 

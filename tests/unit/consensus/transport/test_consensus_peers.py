@@ -107,7 +107,7 @@ class End:
             member_id=self.member_id,
             incarnation=f"store{self.member_id}",
             raft_endpoint=self.endpoint,
-            group_version_max=3,
+            group_version_max=4,
         )
         self.handshake = Handshake(myself, "g", lambda: self.view, lambda _: None)
         self.peers = Peers(
@@ -291,9 +291,9 @@ async def test_older_release_learns_which_version_the_group_speaks(ends: tuple[E
     """It may not have applied the version, and will not before it is upgraded."""
     one, two, _ = ends
     both = group_of(one, two)
-    one.view = KnownGroup(4, both, 1, both, 1, group_version=4)
+    one.view = KnownGroup(4, both, 1, both, 1, group_version=5)
     two.follow(both, 1)
-    await eventually(lambda: two.refusal_of(1).group_version == 4, within=5)
+    await eventually(lambda: two.refusal_of(1).group_version == 5, within=5)
 
 
 async def test_broken_stream_is_reported_and_opened_again(ends: tuple[End, ...]) -> None:

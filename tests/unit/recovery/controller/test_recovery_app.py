@@ -64,7 +64,7 @@ async def test_observing_node_changes_nothing_whoever_asks() -> None:
         node.find()
         await quiet(node)
         with pytest.raises(ObserveOnly):
-            await node.app.requests.start(P, REQUEST, RecoveryOptions(), "me")
+            await node.app.requests.findings.start(P, REQUEST, RecoveryOptions(), "me")
         assert node.executor.commands == []
         assert [each.blocker for each in node.app.blocked("")] == [BlockerKind.POLICY]
 
@@ -135,7 +135,7 @@ async def test_failed_recovery_is_not_repeated_by_itself_but_on_request() -> Non
         assert len(node.consensus.records) == 1
         assert [each.blocker for each in node.app.blocked("")] == [BlockerKind.LAST_ATTEMPT_FAILED]
         fleet.stuck.clear()
-        started = await node.app.requests.start(P, REQUEST, RecoveryOptions(), "me")
+        started = await node.app.requests.findings.start(P, REQUEST, RecoveryOptions(), "me")
         assert started.started_by == "me"
         await eventually(lambda: not node.consensus.records[REQUEST].open, within=5)
         assert node.consensus.records[REQUEST].recovery.state is RecoveryState.SUCCEEDED
@@ -219,30 +219,30 @@ async def test_request_is_refused_by_a_node_that_does_not_lead() -> None:
     node = Node(dead_primary())
     node.node_state.leadership = ConsensusLeader("node2", "n2:14053")
     with pytest.raises(NotLeader) as refusal:
-        await node.app.requests.start(P, "", RecoveryOptions(), "me")
+        await node.app.requests.findings.start(P, "", RecoveryOptions(), "me")
     assert refusal.value.endpoint == "n2:14053"
     node.node_state.leadership = ConsensusLeader()
     with pytest.raises(NoLeader):
-        await node.app.requests.start(P, "", RecoveryOptions(), "me")
+        await node.app.requests.findings.start(P, "", RecoveryOptions(), "me")
 
 
 async def test_request_that_finds_nothing_to_act_upon_says_why() -> None:
     node = Node(dead_primary())
     with pytest.raises(NoActionableFinding, match="no failure is confirmed"):
-        await node.app.requests.start(P, "", RecoveryOptions(), "me")
+        await node.app.requests.findings.start(P, "", RecoveryOptions(), "me")
     unreachable = replace(FINDING, actionable=False, advice=by_hand("a replica that responds"))
     node.node_state.change_findings((unreachable,), (), first=False)
     with pytest.raises(NoActionableFinding, match="to resolve it: a replica that responds"):
-        await node.app.requests.start(P, "", RecoveryOptions(), "me")
+        await node.app.requests.findings.start(P, "", RecoveryOptions(), "me")
 
 
 async def test_request_needs_an_actionable_finding_and_a_candidate() -> None:
     node = Node(FakeFleet(primary(), replica("a", promotion_rule=PromotionRule.MUST_NOT)))
     with pytest.raises(NoActionableFinding):
-        await node.app.requests.start(P, "", RecoveryOptions(), "me")
+        await node.app.requests.findings.start(P, "", RecoveryOptions(), "me")
     node.node_state.change_findings((FINDING,), (), first=False)
     with pytest.raises(NoPromotionCandidate) as refusal:
-        await node.app.requests.start(P, "", RecoveryOptions(), "me")
+        await node.app.requests.findings.start(P, "", RecoveryOptions(), "me")
     assert refusal.value.refusals == {"a:3306": "its promotion rule is must-not"}
 
 
@@ -250,11 +250,11 @@ async def test_repeated_request_returns_the_recovery_it_started_first() -> None:
     async with running(Node(dead_primary())) as node:
         node.node_state.change_findings((replace(FINDING, downtimed=True),), (), first=False)
         node.executor.hold_before = StepKind.PROMOTE
-        first = await node.app.requests.start(P, REQUEST, RecoveryOptions(), "me")
+        first = await node.app.requests.findings.start(P, REQUEST, RecoveryOptions(), "me")
         with pytest.raises(RecoveryOpen):
-            await node.app.requests.start(P, "", RecoveryOptions(), "somebody else")
+            await node.app.requests.findings.start(P, "", RecoveryOptions(), "somebody else")
         node.echo()
-        again = await node.app.requests.start(P, REQUEST, RecoveryOptions(), "me")
+        again = await node.app.requests.findings.start(P, REQUEST, RecoveryOptions(), "me")
         assert again.recovery_id == first.recovery_id == REQUEST
         node.executor.go_on.set()
         await node.closed()
@@ -264,12 +264,12 @@ async def test_plan_reads_anew_and_changes_nothing_on_any_node() -> None:
     node = Node(FakeFleet(primary(reading=READ), replica("a", 110), replica("b", 90)))
     node.node_state.leadership = ConsensusLeader()
     node.fleet.servers[key("b")] = replica("b", 120)
-    plan = await node.app.requests.plan(P)
+    plan = await node.app.requests.findings.plan(P)
     assert plan.successor == key("b")
     assert [each.verdict for each in plan.candidates] == [CandidateVerdict.CHOSEN, CandidateVerdict.ELIGIBLE]
     assert node.executor.commands == []
     with pytest.raises(InstanceUnknown):
-        await node.app.requests.plan(key("nobody"))
+        await node.app.requests.findings.plan(key("nobody"))
 
 
 async def test_recoveries_are_found_by_cluster_and_watched_until_they_end() -> None:
@@ -300,7 +300,7 @@ async def test_lost_replica_of_a_former_primary_never_becomes_a_second_primary()
         assert node.executor.commands == []
         assert [each.blocker for each in node.app.blocked("")] == [BlockerKind.NOT_ACTIONABLE]
         with pytest.raises(NoActionableFinding, match="former primary"):
-            await node.app.requests.start(P, "", RecoveryOptions(), "me")
+            await node.app.requests.findings.start(P, "", RecoveryOptions(), "me")
 
 
 async def test_observing_node_still_tells_who_the_primary_is() -> None:

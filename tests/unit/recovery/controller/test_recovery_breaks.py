@@ -69,4 +69,4 @@ async def test_recovery_that_breaks_again_and_again_is_closed_and_says_so() -> N
     assert ended.recovery.state is RecoveryState.FAILED
     assert "closed, because an internal error ended it 3 times" in ended.recovery.error
     assert all(step.state.ended for step in ended.recovery.steps)
-    assert node.node_state.open_record(CLUSTER) is None
+    assert node.node_state.journal.open_record(CLUSTER) is None

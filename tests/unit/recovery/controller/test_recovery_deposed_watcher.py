@@ -220,15 +220,15 @@ async def test_request_follows_an_automatic_rebuild_unless_it_names_another_dono
         await eventually(lambda: node.executor.holding, within=5)
         node.echo()
         (automatic,) = node.consensus.records
-        assert (await node.app.requests.start_rebuild(P, "", "", "ada")).recovery_id == automatic
+        assert (await node.app.requests.attachments.start_rebuild(P, "", "", "ada")).recovery_id == automatic
         with pytest.raises(RecoveryOpen):
-            await node.app.requests.start_rebuild(P, "", "", "ada", primary_donor=True)
+            await node.app.requests.attachments.start_rebuild(P, "", "", "ada", primary_donor=True)
 
 
 async def test_nothing_is_copied_after_a_failed_export() -> None:
     async with beside_fenced_primary(Policy()) as node:
         node.executor.broken = {StepKind.EXPORT}
-        await node.app.requests.start_rebuild(P, "", "", "ada")
+        await node.app.requests.attachments.start_rebuild(P, "", "", "ada")
         assert (await node.closed()).error.startswith("the step export failed on p:3306")
         assert StepKind.COPY not in node.executor.commands
 
@@ -237,10 +237,10 @@ async def test_copy_that_goes_on_after_a_cancellation_is_ended_again() -> None:
     """The server may not have begun it when it was asked to end it, or not have answered in time."""
     async with beside_fenced_primary(Policy()) as node:
         node.executor.hold_before = StepKind.COPY
-        rejoin = await node.app.requests.start_rebuild(P, "", "", "ada")
+        rejoin = await node.app.requests.attachments.start_rebuild(P, "", "", "ada")
         await eventually(lambda: node.executor.holding, within=5)
         node.echo()
-        cancelled = asyncio.create_task(node.app.requests.cancel(rejoin.recovery_id, "ada", ""))
+        cancelled = asyncio.create_task(node.app.requests.findings.cancel(rejoin.recovery_id, "ada", ""))
         await eventually(lambda: node.executor.interrupted == [P, P], within=5)
         node.executor.go_on.set()
         assert (await cancelled).cancelled_by == "ada"
@@ -272,6 +272,6 @@ async def test_request_follows_a_rejoin_unless_it_has_ended(has_ended: bool) -> 
     async with node.app._recoveries:
         if has_ended:  # Its failure is no answer to this request.
             with pytest.raises(RecoveryOpen):
-                await node.app.requests.start_rejoin(P, "", "ada")
+                await node.app.requests.attachments.start_rejoin(P, "", "ada")
         else:
-            assert await node.app.requests.start_rejoin(P, "", "ada") == earlier
+            assert await node.app.requests.attachments.start_rejoin(P, "", "ada") == earlier

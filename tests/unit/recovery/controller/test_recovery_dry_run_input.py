@@ -39,7 +39,7 @@ RECEIVING = {"io_state": ThreadState.ON, "lag": timedelta()}
 async def test_plan_of_a_switchover_has_the_steps_that_its_options_call_for() -> None:
     options = RecoveryOptions(key("a"), kill_long_writes=True)
     async with running(Node(FakeFleet(primary(reading=READ), replica("a", **RECEIVING)))) as node:
-        _, planned = await node.app.requests.start_on("shop", RecoveryKind.SWITCHOVER, options, "", "ada")
+        _, planned = await node.app.requests.promotions.start_on("shop", RecoveryKind.SWITCHOVER, options, "", "ada")
         closed = await node.closed()
 
     (wait,) = (step for step in planned.steps if step.kind is StepKind.AWAIT_WRITES)
@@ -58,7 +58,7 @@ async def test_plan_for_a_blank_server_follows_the_policy_of_the_cluster_that_it
     node.publish(record_of(old))
     node.apply_registry(policy_item(Scope(CLUSTER), rebuild_by_hook=True))
 
-    planned = await node.app.requests.plan_rebuild(blank.key, CLUSTER)
+    planned = await node.app.requests.attachments.plan_rebuild(blank.key, CLUSTER)
 
     assert [step.subject for step in planned.steps if step.kind is StepKind.COPY] == [restore.subject]
 

@@ -99,7 +99,9 @@ async def test_cancelled_failover_asks_no_fencer_any_more() -> None:
         await eventually(lambda: made.executor.holding, within=5)
         made.echo()
         (record,) = made.consensus.records.values()
-        cancelling = asyncio.create_task(made.app.requests.cancel(record.recovery.recovery_id, "ada", "not now"))
+        cancelling = asyncio.create_task(
+            made.app.requests.findings.cancel(record.recovery.recovery_id, "ada", "not now")
+        )
         await asyncio.sleep(0)
         made.executor.go_on.set()
         await cancelling
@@ -141,5 +143,5 @@ async def test_plan_says_what_depends_on_the_fence() -> None:
     for policy, told in ((None, False), (DEMANDED, True)):
         if policy is not None:
             made.apply_registry(policy)
-        fence = next(each for each in (await made.app.requests.plan(P)).steps if each.kind is StepKind.FENCE)
+        fence = next(each for each in (await made.app.requests.findings.plan(P)).steps if each.kind is StepKind.FENCE)
         assert ("no server is promoted" in fence.outcome) is told

@@ -75,7 +75,7 @@ async def test_recovery_that_was_requested_is_not_forbidden() -> None:
     async with running(node):
         node.find()
         await eventually(lambda: bool(node.app.blocked("")), within=5)
-        await node.app.requests.start(P, REQUEST, RecoveryOptions(), "ada")
+        await node.app.requests.findings.start(P, REQUEST, RecoveryOptions(), "ada")
         assert (await node.closed()).started_by == "ada"
 
 

@@ -83,7 +83,7 @@ def test_older_state_of_a_record_never_replaces_a_newer_one() -> None:
     node_state = NodeState()
     node_state.note_record(record(9, is_open=False))
     node_state.note_record(record(8))
-    assert node_state.open_record(CLUSTER) is None
+    assert node_state.journal.open_record(CLUSTER) is None
 
 
 def test_first_message_of_a_stream_says_everything() -> None:
@@ -92,7 +92,7 @@ def test_first_message_of_a_stream_says_everything() -> None:
     node_state.note_record(record(9))
     node_state.change_findings((), (), first=True)
     node_state.change_records((), first=True)
-    assert (node_state.findings, node_state.records) == ({}, {})
+    assert (node_state.findings, node_state.journal.records) == ({}, {})
 
 
 def test_record_that_the_journal_has_deleted_is_dropped_for_each_server_that_it_ever_named() -> None:
@@ -103,8 +103,8 @@ def test_record_that_the_journal_has_deleted_is_dropped_for_each_server_that_it_
 
     node_state.remove_records(["unreadable", "r-1"])
 
-    assert list(node_state.records) == ["r-2"]
-    assert node_state.records_about(CLUSTER, key("candidate")) == (kept,)
+    assert list(node_state.journal.records) == ["r-2"]
+    assert node_state.journal.records_about(CLUSTER, key("candidate")) == (kept,)
 
 
 def test_ended_findings_are_forgotten() -> None:
@@ -147,9 +147,9 @@ def test_reading_before_the_position_of_mariadb_is_kept_only_while_commits_wait(
     node_state.replace_topology(snapshot(first))
     for revision in (5, 6):
         node_state.change_topology(revision, [moved], (), (), ())
-        assert node_state.previous_readings == {P: first}
+        assert node_state.semi_sync.previous_readings == {P: first}
     node_state.change_topology(7, [replace(moved, semi_sync=replace(SEMI_SYNC, source_enabled=False))], (), (), ())
-    assert node_state.previous_readings == {}
+    assert node_state.semi_sync.previous_readings == {}
 
 
 def test_new_acknowledgement_counts_as_a_change_of_a_gate() -> None:

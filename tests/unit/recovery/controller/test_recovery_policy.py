@@ -49,7 +49,7 @@ async def test_no_server_is_changed_where_policy_does_not_say_act(mode: Mode, sc
         node.find()
         await quiet(node)
         with pytest.raises(ObserveOnly) as refused:
-            await node.app.requests.start(P, REQUEST, RecoveryOptions(), "bob")
+            await node.app.requests.findings.start(P, REQUEST, RecoveryOptions(), "bob")
         assert "ada (careful)" in str(refused.value)
         assert node.executor.commands == []
         assert node.consensus.records == {}
@@ -62,7 +62,7 @@ async def test_no_server_is_changed_where_policy_does_not_say_act(mode: Mode, sc
 async def test_plan_says_which_of_its_steps_are_not_sent() -> None:
     async with running(Node(dead_primary())) as node:
         node.apply_registry(policy(Mode.OBSERVE, Scope(instance=key("b"))))
-        plan = await node.app.requests.plan(P)
+        plan = await node.app.requests.findings.plan(P)
         told = {step.kind for step in plan.steps if "not sent: the mode is `observe`, from" in step.outcome}
         assert (
             told
@@ -79,7 +79,7 @@ async def test_replica_is_read_again_before_its_old_error_prevents_a_failover(is
         fleet.servers[key("a")], node.answers_refresh = replica("a"), True
         node.find(replace(FINDING, downtimed=is_requested))
         if is_requested:
-            await node.app.requests.start(P, REQUEST, RecoveryOptions(), "bob")
+            await node.app.requests.findings.start(P, REQUEST, RecoveryOptions(), "bob")
         assert (await node.closed()).successor == key("a")
 
 
@@ -141,7 +141,7 @@ async def test_request_goes_on_although_automatic_recoveries_are_off() -> None:
         node.find()
         await quiet(node)
         assert [each.blocker for each in node.app.blocked("")] == [BlockerKind.RECOVERIES_DISABLED]
-        await node.app.requests.start(P, REQUEST, RecoveryOptions(), "bob")
+        await node.app.requests.findings.start(P, REQUEST, RecoveryOptions(), "bob")
         assert (await node.closed()).state is RecoveryState.SUCCEEDED
 
 
@@ -155,7 +155,7 @@ NOBODY_THERE = [
 async def test_best_replica_is_passed_over_when_people_say_so(item: Message, reason: str) -> None:
     async with running(Node(dead_primary())) as node:
         node.apply_registry(item)
-        planned = await node.app.requests.plan(P)
+        planned = await node.app.requests.findings.plan(P)
         node.find()
         ended = await node.closed()
         assert ended.successor == key("b")

@@ -31,7 +31,9 @@ def healthy() -> FakeFleet:
 
 
 async def switch_over(node: Node, options: RecoveryOptions = TO_A, request_id: str = "") -> Recovery:
-    started, _ = await node.app.requests.start_on("shop", RecoveryKind.SWITCHOVER, options, request_id, "ada")
+    started, _ = await node.app.requests.promotions.start_on(
+        "shop", RecoveryKind.SWITCHOVER, options, request_id, "ada"
+    )
     return started
 
 
@@ -43,7 +45,7 @@ async def test_switchover_is_asked_for_by_the_alias_of_a_cluster() -> None:
         assert (closed.state, closed.successor, closed.options) == (RecoveryState.SUCCEEDED, key("a"), TO_A)
         assert node.consensus.primaries[CLUSTER].endpoint == key("a")
         node.echo()
-        again, plan = await node.app.requests.start_on("shop", RecoveryKind.SWITCHOVER, TO_A, REQUEST, "ada")
+        again, plan = await node.app.requests.promotions.start_on("shop", RecoveryKind.SWITCHOVER, TO_A, REQUEST, "ada")
         assert (again.recovery_id, plan) == (REQUEST, None)
         assert len(node.consensus.records) == 1
 
@@ -69,11 +71,11 @@ async def test_request_that_cannot_be_met_is_refused_before_anything_begins() ->
         assert refused.value.refusal is PlanRefusal.SUCCESSOR_NOT_INDICATED
         assert refused.value.facts()["refusal"] == "SUCCESSOR_NOT_INDICATED"
         with pytest.raises(ClusterUnknown):
-            await node.app.requests.start_on("nobody's", RecoveryKind.SWITCHOVER, TO_A, "", "ada")
+            await node.app.requests.promotions.start_on("nobody's", RecoveryKind.SWITCHOVER, TO_A, "", "ada")
         node.node_state.leadership = ConsensusLeader("node2", "n2:14053")
         with pytest.raises(NotLeader):
             await switch_over(node)
-        plan = await node.app.requests.plan_on("shop", RecoveryKind.SWITCHOVER, TO_A)
+        plan = await node.app.requests.promotions.plan_on("shop", RecoveryKind.SWITCHOVER, TO_A)
         assert plan.successor == key("a"), "any node plans"
         assert node.executor.commands == []
         assert node.consensus.records == {}
@@ -83,9 +85,11 @@ async def test_request_promotes_only_the_target_that_the_caller_saw() -> None:
     options, kind = RecoveryOptions(choose_successor=True), RecoveryKind.SWITCHOVER
     async with running(Node(healthy())) as node:
         with pytest.raises(PlanRefused, match="the plan has changed"):
-            await node.app.requests.start_on("shop", kind, options, "", "ada", Precondition(None, key("forgotten")))
+            await node.app.requests.promotions.start_on(
+                "shop", kind, options, "", "ada", Precondition(None, key("forgotten"))
+            )
         assert node.executor.commands == []
-        await node.app.requests.start_on("shop", kind, options, "", "ada", Precondition(None, key("b")))
+        await node.app.requests.promotions.start_on("shop", kind, options, "", "ada", Precondition(None, key("b")))
         assert (await node.closed()).successor == key("b")
 
 
@@ -94,8 +98,10 @@ async def test_forced_takeover_is_refused_when_another_one_would_be_promoted() -
     fleet.servers[key("b")] = replica("b", 90, log_bin=False)
     async with running(Node(fleet)) as node:
         with pytest.raises(PlanRefused, match="a:3306 is promoted instead"):
-            await node.app.requests.start_on("shop", RecoveryKind.FORCED_TAKEOVER, RecoveryOptions(key("b")), "", "ada")
-        started, _ = await node.app.requests.start_on(
+            await node.app.requests.promotions.start_on(
+                "shop", RecoveryKind.FORCED_TAKEOVER, RecoveryOptions(key("b")), "", "ada"
+            )
+        started, _ = await node.app.requests.promotions.start_on(
             "shop", RecoveryKind.FORCED_FAILOVER, RecoveryOptions(), "", "ada"
         )
         assert (await node.closed()).recovery_id == started.recovery_id
@@ -110,7 +116,7 @@ async def test_cancelling_answers_once_it_turns_back_and_is_refused_afterwards()
         with pytest.raises(RecoveryOpen):
             await switch_over(node)
         await eventually(lambda: StepKind.DEMOTE in node.executor.commands, within=5)
-        cancelling = asyncio.create_task(node.app.requests.cancel(started.recovery_id, "bob", "not now"))
+        cancelling = asyncio.create_task(node.app.requests.findings.cancel(started.recovery_id, "bob", "not now"))
         await asyncio.sleep(0)
         assert not cancelling.done(), "the step that runs ends first"
         node.executor.go_on.set()
@@ -120,9 +126,9 @@ async def test_cancelling_answers_once_it_turns_back_and_is_refused_afterwards()
         assert node.fleet.writable() == ["p"]
         node.echo()
         with pytest.raises(TooLateToCancel):
-            await node.app.requests.cancel(started.recovery_id, "bob", "")
+            await node.app.requests.findings.cancel(started.recovery_id, "bob", "")
         with pytest.raises(RecoveryUnknown):
-            await node.app.requests.cancel(REQUEST, "bob", "")
+            await node.app.requests.findings.cancel(REQUEST, "bob", "")
 
 
 async def test_cancelling_says_when_the_lease_is_lost_before() -> None:
@@ -131,7 +137,7 @@ async def test_cancelling_says_when_the_lease_is_lost_before() -> None:
         started = await switch_over(node)
         node.echo()
         await eventually(lambda: node.executor.holding, within=5)
-        cancelling = asyncio.create_task(node.app.requests.cancel(started.recovery_id, "bob", ""))
+        cancelling = asyncio.create_task(node.app.requests.findings.cancel(started.recovery_id, "bob", ""))
         await asyncio.sleep(0)
         node.lease.lose()
         with pytest.raises(DependencyUnavailable, match="ended before"):

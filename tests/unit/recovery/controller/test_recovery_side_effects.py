@@ -78,7 +78,7 @@ async def test_hook_that_hangs_is_ended_by_whoever_cancels_before_anything_was_c
         await eventually(lambda: companion.subjects == ["pre_failover/check"], within=5)
         node.echo()
         (record,) = node.consensus.records.values()
-        await node.app.requests.cancel(record.recovery.recovery_id, "ada", "not now")
+        await node.app.requests.findings.cancel(record.recovery.recovery_id, "ada", "not now")
         recovery = await node.closed()
     assert (recovery.state, recovery.error) == (RecoveryState.CANCELLED, "cancelled by ada: not now")
     assert own(recovery)[0].error == "stopped before its end: cancelled by ada: not now"
@@ -90,7 +90,7 @@ async def test_hook_that_hangs_is_ended_by_whoever_cancels_before_anything_was_c
 async def test_plan_shows_what_would_go_along() -> None:
     node = Node(dead_primary(), side_effect_handlers=side_effect_handlers(FakeCompanion(), *ALL, stores=(STORE,)))
 
-    planned = await node.app.requests.plan(P)
+    planned = await node.app.requests.findings.plan(P)
 
     assert [step.number for step in planned.steps] == list(range(1, len(planned.steps) + 1))
     kinds = [step.kind for step in planned.steps]

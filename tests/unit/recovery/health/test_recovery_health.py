@@ -21,7 +21,7 @@ from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgra
 from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.verification import TableResult, Verification
 from services.recovery.core.rules.advice.problem import Problem
-from services.recovery.health.accounts import ReplicationUser, find_account_problems, find_rejoin_problems
+from services.recovery.health.accounts import find_account_problems, find_rejoin_problems
 from services.recovery.health.budget import Budget
 from services.recovery.health.group import report_disk_nearly_full, why_blind
 from services.recovery.health.monitor import HealthMonitor
@@ -32,6 +32,7 @@ from services.recovery.health.verdict import ANALYSIS_CONDITION_TYPES, build_clu
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
 from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.replication_users import ReplicationUser
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import LossRule, Mode, WithoutObservers
 from services.shared.runtime.security.callers import Caller, set_caller

@@ -1,5 +1,6 @@
 """The policy that holds, part by part, with where each part comes from."""
 
+from copy import replace
 from datetime import timedelta
 from typing import Any, Final
 
@@ -34,9 +35,9 @@ def policies(*stored: registry_pb2.Policy) -> dict[Scope, registry_pb2.Policy]:
     return {Scope.of(item): item for item in stored}
 
 
-def test_default_before_the_upgrade_is_finished_is_to_act_with_availability_first() -> None:
+def test_default_is_to_act_without_a_loss() -> None:
     policy = effective_policy(Registry(), "c1", DB1)
-    assert (policy.mode, policy.loss_rule) == (Mode.ACT, LossRule.AVAILABILITY_FIRST)
+    assert (policy.mode, policy.loss_rule) == (Mode.ACT, LossRule.LOSSLESS)
     assert (policy.fence_required, policy.block_period) == (False, timedelta(hours=1))
     assert policy.scope_of("mode") is None
     assert policy.source_of("mode") == "the default"
@@ -91,7 +92,8 @@ def test_false_and_zero_override_a_wider_scope() -> None:
         policy_item(FLEET, prevent_cross_region=True, promotion_ignore_hosts=("^backup",)),
         policy_item(C1, prevent_cross_region=False, replica_wait=timedelta()),
     )
-    expected = Policy(promotion_ignore_hosts=("^backup",), replica_wait=timedelta())
+    default = effective_policy(Registry(), "c1")
+    expected = replace(default, promotion_ignore_hosts=("^backup",), replica_wait=timedelta())
     assert effective_policy(Registry(policies=stored), "c1") == expected
 
 

@@ -1,21 +1,14 @@
 """Snapshot files: what is written is read again, and what is wrong is named with its field."""
 
-import json
-from random import Random
-
 import pytest
 from google.protobuf import json_format
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.ctl.output import json_line
-from services.shared.offline.plain_json import parse_dict
 from services.shared.offline.snapshot_file import SnapshotFileError, read_snapshot
-from services.shared.topology.convert import instance_to_proto, snapshot_to_proto
-from services.shared.topology.instance import Instance
+from services.shared.topology.convert import snapshot_to_proto
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
-from tests.support.calls import counted_calls
-from tests.support.random_values import random_value
 from tests.support.recovery.topologies import mariadb_replica, primary, replica, snapshot
 
 
@@ -142,27 +135,3 @@ def test_channel_without_a_source_leads_nowhere(source: str) -> None:
     read = read_snapshot(instance(f'"channels": [{{"source": {source}}}, {{"source": "p"}}]'))
     (found,) = read.snapshot.instances.values()
     assert [channel.source.host for channel in found.channels] == ["p"]
-
-
-def test_instances_that_the_command_line_writes_do_not_need_the_slow_parser() -> None:
-    messages = [instance_to_proto(random_value(Instance, Random(seed))) for seed in range(20)]
-    messages.append(pb.Instance(group={}, uptime={}, first_seen_time={}, read_only=False))
-    written = [json.loads(json_line(message)) for message in messages]
-    with counted_calls() as calls:
-        assert [parse_dict(value, pb.Instance) for value in written] == messages
-    assert calls["ParseDict"] == 0
-
-
-@pytest.mark.parametrize(
-    "value",
-    [
-        *({"read_only": 1}, {"server_id": True}, {"depth": 2**40}, {"version": 8}, {"flavor": "ORACLE"}),
-        *({"pools": "web"}, {"pools": [None]}, {"channels": {}}, {"reading": 1}, {"process": " 1"}),
-        *({"uptime": "1"}, {"uptime": {"seconds": 1}}, {"first_seen_time": "2026-01-31"}, {"version": "\ud800"}),
-        *({"first_seen_time": "2026-01-31T24:00:00Z"}, {"first_seen_time": "2026-02-30T12:00:00Z"}),
-    ],
-    ids=ascii,
-)
-def test_value_that_protobuf_refuses_is_refused(value: dict[str, object]) -> None:
-    with pytest.raises(json_format.ParseError):
-        parse_dict(value, pb.Instance)

@@ -30,7 +30,7 @@ from services.recovery.core.model.operations import NO_THREADS, Threads
 from services.recovery.core.model.servers.option_files import OptionFile
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.shared.group.record import Closure, EffectKind, SavedFlushing
-from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
+from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.registry.policy import DEFAULT_POLICY, LossRule, Policy
 from services.shared.replication.data_age import list_intermediates
 from services.shared.replication.readiness import Peers, Readiness, readiness_of
@@ -310,7 +310,7 @@ class Cluster:
     @property
     def records_starts(self) -> bool:
         """Whether the record keeps how members start. Only a policy that forbids a loss depends on that."""
-        return self.policy.loss_rule is LossRule.LOSSLESS and self.group_version >= GroupVersion.V0_4
+        return self.policy.loss_rule is LossRule.LOSSLESS
 
     def with_next_start(self, member: Member) -> MemberRecord:
         """Return a member's record with all that this node knows about whether it starts read-only."""

@@ -58,7 +58,7 @@ from services.recovery.core.safety.guards import (
     check_step,
     establishes_primary,
     find_discarded_relay_logs,
-    is_guarded,
+    needs_guard,
 )
 from services.recovery.core.safety.relay_logs import why_only_copy
 from services.recovery.core.safety.single_writer import (
@@ -386,7 +386,9 @@ class RecoveryMachine:
         records the possible writers that were waived.
         """
         run = self.run
-        if step.instance is None or not is_guarded(step, server := run.server(step.instance), run.cluster):
+        if step.instance is None or not get_command_class(step).is_guarded:
+            return None
+        if not needs_guard(step, server := run.server(step.instance), run.cluster):
             return None
         situation = run.situation()
         refusal = check_step(step, server, self.recovery, situation, run.frozen)

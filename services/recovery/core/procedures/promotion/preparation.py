@@ -87,7 +87,7 @@ def accept_choice(run: Run, plan: Plan) -> None:
     run.add_drift(run.successor, run.situation().cluster.drift_of(run.successor))
     if run.recovery.kind.begins_with_freeze:
         run.frozen = run.situation()
-        if problem := why_choice_loses(run.frozen, run.successor):
+        if problem := why_choice_loses(run.frozen, run.successor, plan.loss):
             raise Abort(f"{plan.successor} would be promoted, but {problem}", PlanRefusal.VETO)
     run.record_choice(plan.successor, reasons[run.successor.key])
 

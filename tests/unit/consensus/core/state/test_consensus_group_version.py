@@ -18,12 +18,12 @@ from tests.support.machine_script import Script
 
 
 def test_version_grows_and_never_falls() -> None:
-    script = Script(Machine(max_group_version=3))
-    assert script.machine.group.version == 3
-    assert script.apply(RaiseGroupVersion(3)) == 3
-    assert script.apply(RaiseGroupVersion(3)) == 3
-    assert script.apply(RaiseGroupVersion(2)) == VersionNotSupported(2, newest=3, present=3)
-    assert script.restarted().machine.group.version == 3
+    script = Script(Machine(max_group_version=4))
+    assert script.machine.group.version == 4
+    assert script.apply(RaiseGroupVersion(4)) == 4
+    assert script.apply(RaiseGroupVersion(4)) == 4
+    assert script.apply(RaiseGroupVersion(3)) == VersionNotSupported(3, newest=4, present=4)
+    assert script.restarted().machine.group.version == 4
 
 
 def test_member_that_does_not_speak_the_version_halts_before_it_applies_it() -> None:
@@ -33,13 +33,13 @@ def test_member_that_does_not_speak_the_version_halts_before_it_applies_it() -> 
     assert script.index == 0
 
 
-def test_older_group_uses_version_3_and_keeps_the_rows_of_its_log() -> None:
+def test_older_group_uses_version_4_and_keeps_the_rows_of_its_log() -> None:
     script = Script()
     assert script.machine.group.rows() == {GROUP_VERSIONS: ()}
-    for version in 2, 3:
+    for version in 2, 3, 4:
         assert script.apply(RaiseGroupVersion(version)) == version
         for machine in script.machine, script.restarted().machine:
-            assert machine.group.version == 3
+            assert machine.group.version == 4
             assert machine.group.rows() == {GROUP_VERSIONS: ((1, version, script.index),)}
 
 

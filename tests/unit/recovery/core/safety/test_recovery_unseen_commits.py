@@ -48,7 +48,7 @@ def loss_after(failed, *probes):
     for revision, probe in enumerate(probes, start=5):
         state.change_topology(revision, [probe], (), (), ())
     replicas = {probe.key: probe for probe in probes}.values()
-    return plan_failover(Situation(cluster_of(failed, *replicas, missed_ends=state.missed_ends), P, NOW)).loss
+    return plan_failover(Situation(cluster_of(failed, *replicas, missed_ends=state.semi_sync.missed_ends), P, NOW)).loss
 
 
 def heard(before_s):

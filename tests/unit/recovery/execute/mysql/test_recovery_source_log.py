@@ -2,7 +2,7 @@
 
 import pytest
 
-from services.recovery.execute.mysql.queries import shows_change
+from services.recovery.execute.mysql.queries.binary_logs import shows_change
 from services.shared.mysql.results import Row
 
 

@@ -24,7 +24,7 @@ async def test_change_by_hand_turns_back_when_the_primary_dies() -> None:
     node.executor.hold_before = StepKind.CHANGE
     async with running(node):
         request = ChangeRequest(ChangeKind.STOP_REPLICATION, key("a"), nicely=True, owner="ada")
-        asked = asyncio.create_task(node.app.requests.change(request))
+        asked = asyncio.create_task(node.app.requests.changes.change(request))
         await eventually(lambda: node.executor.held_until_ns, within=5)
         node.echo()
         fleet.dead.add(P)
@@ -85,7 +85,7 @@ async def test_change_waits_for_an_automatic_rejoin_and_is_planned_afterwards() 
         node.publish(record_of(a, b, deposed=former))
         await eventually(lambda: node.executor.holding, within=5)
         node.echo()
-        asked = asyncio.create_task(node.app.requests.change(ChangeRequest(ChangeKind.STOP_REPLICATION, P)))
+        asked = asyncio.create_task(node.app.requests.changes.change(ChangeRequest(ChangeKind.STOP_REPLICATION, P)))
         await asyncio.sleep(0)  # The server has no channel yet, and its rejoin is open.
         node.executor.hold_before = None
         node.executor.go_on.set()

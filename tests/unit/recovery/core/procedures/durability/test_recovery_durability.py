@@ -647,7 +647,7 @@ async def test_no_reconciliation_starts_while_changes_are_forbidden(item: Messag
     async with keeping(item) as node:
         await eventually(lambda: node.node_state.registry.durability, within=10)
         assert not node.consensus.records
-        plan = await node.app.requests.plan_durability(P, None)
+        plan = await node.app.requests.durability.plan_durability(P, None)
         assert ("are disabled" if isinstance(item, Setting) else "not `act`") in plan.refusal_reason
 
 

@@ -18,7 +18,7 @@ from services.shared.advice.advice import by_hand
 from services.shared.group.record import Pause
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
-from services.shared.registry.policy import Mode, Policy, WithoutObservers, effective_policy
+from services.shared.registry.policy import LossRule, Mode, Policy, WithoutObservers, effective_policy
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
@@ -41,7 +41,8 @@ FINDING: Final = Finding(
 LEADS: Final = ConsensusLeader("node1", "n1:14053", local=True)
 FOLLOWS: Final = ConsensusLeader("node2", "n2:14053")
 HOUR: Final = timedelta(hours=1)
-POLICY: Final = effective_policy(Registry(), CLUSTER)
+POLICY: Final = Policy(loss_rule=LossRule.AVAILABILITY_FIRST)
+"""The cooldown blocks only failovers that may lose writes."""
 OBSERVE: Final = effective_policy(Registry(), CLUSTER, defaults=Policy(Mode.OBSERVE))
 
 

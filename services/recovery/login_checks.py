@@ -14,27 +14,20 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.model.cluster.starts import Start, find_start, forgets_read_only
-from services.recovery.core.model.operations import ExpectPassword
+from services.recovery.core.model.operations import ExpectPassword, dialect_of
 from services.recovery.core.model.servers.inventory import why_not_cloned
 from services.recovery.core.model.steps.promote import find_stopped_events, move_events_operations
 from services.recovery.core.procedures.changes.upstream import list_password_checks
 from services.recovery.core.procedures.repair.rebuild import uses_clone_plugin
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
-from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration
+from services.recovery.execute.mysql.queries.channel_accounts import lacks_replication_account
+from services.recovery.execute.mysql.queries.server import read_configuration
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.upstream import password_problem
 from services.recovery.execute.waiting import TimeLimit
 from services.recovery.execute.work import describe
-from services.recovery.health.accounts import (
-    ReplicationUser,
-    build_password_hashes_query,
-    build_replication_users_query,
-    find_account_problems,
-    find_rejoin_problems,
-    has_other_password,
-    report_excess_privileges,
-)
+from services.recovery.health.accounts import find_account_problems, find_rejoin_problems, report_excess_privileges
 from services.recovery.health.passwords import PASSWORD_EXPIRED, find_expiring_passwords, report_long_password
 from services.recovery.health.readiness import (
     report_changed_key,
@@ -60,12 +53,17 @@ from services.shared.mysql.privileges import (
     missing_privileges,
     show_own_grants,
 )
+from services.shared.mysql.replication_users import (
+    ReplicationUser,
+    build_password_hashes_query,
+    build_replication_users_query,
+    has_other_password,
+)
 from services.shared.registry.policy import Mode, Policy
 from services.shared.runtime.clock import until_tick_s, utc_now
 from services.shared.runtime.logs import TaskThreads
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import check_stretch
 
 _PERIOD_S: Final = 60.0
@@ -203,7 +201,7 @@ class LoginChecks:
             logins.version = versions[cluster_id]
             logins.servers = [server for server in topology.members(cluster_id) if self._is_checked(server)]
             accounts = {server.key: _accounts_of(server) for server in logins.servers}
-            starts = [server.process for server in logins.servers if server.flavor is Flavor.MARIADB]
+            starts = [server.process for server in logins.servers if dialect_of(server).mariadb]
             upstreams = [self._password_checks(server) for server in logins.servers]
             policies = [self._node.policies.policy(cluster_id, server.key) for server in logins.servers]
             rules = [
@@ -424,5 +422,8 @@ def _why_tables_not_cloned(session: MysqlSession) -> str:
 def _accounts_of(server: Instance) -> object:
     """Return the values whose change suggests that a server's accounts have changed."""
     channels = server.channels_in_use
-    logins = [(channel.io_state, channel.tls, channel.settings and channel.settings.user) for channel in channels]
+    logins = [
+        (channel.is_receiving, channel.is_connecting, channel.tls, channel.settings and channel.settings.user)
+        for channel in channels
+    ]
     return server.server_uuid, logins

@@ -1,0 +1,1 @@
+"""The readings of a `Session` as SQL; the port has their contracts. They change nothing."""
