@@ -156,13 +156,20 @@ class RecoveryNode:
 
     def cluster(self, cluster_id: str, snapshot: TopologySnapshot | None = None) -> Cluster:
         """Return a cluster as this node knows it now: the input of every decision, dry run and recovery."""
-        state = self.state
+        state, hands_off = self.state, self.policies.hands_off()
+        snapshot = self.policies.topology() if snapshot is None else snapshot
+        # For example, an old backup with a channel to this cluster was restored on the primary of another one.
+        foreign = {
+            server.key: "it is the recorded primary of another cluster"
+            for server in snapshot.members(cluster_id)
+            if (record := state.member_of_other(cluster_id, server.server_uuid)) and record.role is Role.PRIMARY
+        }
         return Cluster(
             cluster_id,
             state.primaries.get(cluster_id),
-            self.policies.topology() if snapshot is None else snapshot,
+            snapshot,
             self.policies.policy(cluster_id),
-            self.policies.hands_off(),
+            {**hands_off, **foreign} if foreign else hands_off,
             state.registry.durability.get(cluster_id) or DurabilityState(),
             state.changed_times,
             state.semi_sync.previous_readings,

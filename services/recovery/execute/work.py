@@ -213,9 +213,12 @@ class Work[CommandT_co: Command]:
                 self.session.send(operation, self.guard, self.limits.flush)
             case SetSemiSync() | PersistOptions():
                 self.session.send(operation, self.guard, bound or self.limits.semi_sync, then_read=then_read)
+            case StartRescue():
+                with self._admitting_applier():
+                    self.session.send(operation, self.guard, bound or self.limits.statement, password=password)
             case _:
                 bound = bound or self.limits.statement
-                if operation.enables_writes or isinstance(operation, StartRescue):
+                if operation.enables_writes:
                     self.admit(bound)
                 self.session.send(operation, self.guard, bound, password=password, then_read=then_read)
 

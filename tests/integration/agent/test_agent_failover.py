@@ -83,6 +83,12 @@ class World:
 
         return (await eventually(ended, within=100, retry_on=grpc.aio.AioRpcError, message=self.logs))[-1]
 
+    async def find_waiting_executors(self) -> list[tuple[LabInstance, int]]:
+        """Return the sessions in which recovery waits for a replica to apply transactions."""
+        waiting = "SELECT id FROM information_schema.processlist WHERE info LIKE 'SELECT %GTID%WAIT%AS done'"
+        waiting += " OR info LIKE 'SELECT %WAIT%GTID%AS done'"
+        return [(replica, row["id"]) for replica in self.fleet.replicas for row in await replica.query(waiting)]
+
     def successor(self, failover: pb.Recovery) -> LabInstance:
         assert failover.epoch, failover
         return next(server for server in self.fleet if server.endpoint == failover.successor)
@@ -196,12 +202,7 @@ async def test_a_rescue_outlasts_a_lost_connection_and_a_late_answer(lab: Lab, t
         releases = [await hold_rows(replica) for replica in world.fleet.replicas]
         world.primary.kill()
 
-        async def executors() -> list[tuple[LabInstance, int]]:
-            waiting = "SELECT id FROM information_schema.processlist WHERE info LIKE 'SELECT %GTID%WAIT%AS done'"
-            waiting += " OR info LIKE 'SELECT %WAIT%GTID%AS done'"
-            return [(replica, row["id"]) for replica in world.fleet.replicas for row in await replica.query(waiting)]
-
-        ((candidate, session),) = await eventually(executors, within=30, message=world.logs)
+        ((candidate, session),) = await eventually(world.find_waiting_executors, within=30, message=world.logs)
         await candidate.execute(f"KILL {session}")
         candidate.stop()
         await asyncio.sleep(6)  # The length of the fault: more than one attempt waits.
@@ -214,6 +215,30 @@ async def test_a_rescue_outlasts_a_lost_connection_and_a_late_answer(lab: Lab, t
         assert rescues == [(pb.Step.STATE_DONE, "")]
         assert (failover.state, failover.loss.state) == (pb.Recovery.STATE_SUCCEEDED, pb.Loss.STATE_PROVEN_NONE)
         assert (world.successor(failover), await rows(candidate)) == (candidate, [1])
+
+
+@pytest.mark.mariadb
+async def test_a_replica_that_is_fenced_against_administrators_stays_so_during_a_rescue(
+    lab: Lab, tmp_path: Path
+) -> None:
+    async with world_of(lab, tmp_path, Flavor.MARIADB) as world:
+        await world.suite.set_policy(loss_rule=LossRule.LOSSLESS, rescue_timeout=timedelta(seconds=60))
+        await world.leave_replicas_behind()
+        await insert(world.primary, 1)
+        for replica in world.fleet.replicas:  # As after the rejoin of a former primary with privileged clients.
+            await replica.execute("SET GLOBAL tx_read_only = ON, GLOBAL init_slave = 'SET SESSION tx_read_only = OFF'")
+        releases = [await hold_rows(replica) for replica in world.fleet.replicas]
+        world.primary.kill()
+
+        ((candidate, _),) = await eventually(world.find_waiting_executors, within=30, message=world.logs)
+        assert await candidate.query("SELECT 1 WHERE @@GLOBAL.tx_read_only")
+        for release in releases:
+            release()
+
+        failover = await world.failover()
+        assert [step.state for step in steps(failover, pb.STEP_KIND_RESCUE)] == [pb.Step.STATE_DONE]
+        assert await rows(world.successor(failover)) == [1]
+        await insert(world.successor(failover), 2)
 
 
 @pytest.mark.core

@@ -1,6 +1,6 @@
 """The guards: what must hold before a step enables writes or deletes a relay log. Pure.
 
-The executor reads the servers, and then calls `check_step`. The guards apply the same rules as the planner, to their own
+The executor reads the servers, and then calls `check_step`. The guards apply the planner's rules to their own
 readings, so they also refuse what a faulty planner has allowed.
 
 The loss of a failover is proven from the *frozen* situation: the readings after the replicas have stopped receiving.
