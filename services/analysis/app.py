@@ -9,7 +9,12 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Final, NoReturn
 
-from primacy.analysis.v1.analysis_pb2 import ADVICE_SEVERITY_CRITICAL, LostDataCenter, PreflightResponse
+from primacy.analysis.v1.analysis_pb2 import (
+    ADVICE_SEVERITY_CRITICAL,
+    ADVICE_SEVERITY_NOTE,
+    LostDataCenter,
+    PreflightResponse,
+)
 from primacy.consensus.v1 import journal_pb2
 
 from services.analysis.clients import PeerClients, journal_changes_in
@@ -53,6 +58,8 @@ REVIEW_PERIOD_S: Final = 1.0
 _READ_AFTER_RECOVERY_S: Final = 0.3
 """By then discovery has sent what a recovery has changed, and the notices about that need not wait for their period."""
 _PREFLIGHT_PAGE_S: Final = 10.0
+_MANY_CLUSTERS: Final = 100
+"""Beyond this, a preflight of all clusters uses the last probes and comparisons, which need two more logins each."""
 _MAX_REVIEWED: Final = 200
 """About as many instances are reviewed each second, so that the start of a large fleet leaves CPU for its probes."""
 _MAX_REVIEW: Final = timedelta(milliseconds=200)
@@ -408,13 +415,17 @@ class AnalysisApp:
             return (self._explain_instance(subject),)
         return tuple(map(self._explain_instance, self._analyst.analysed_members(self._cluster_id(subject))))
 
-    async def preflight(self, cluster: str) -> PreflightResponse:
+    async def preflight(self, cluster: str, *, variables_only: bool = False) -> PreflightResponse:
         """Read a cluster now, and return what would break or slow its failover; raises as `list_findings`."""
         await self._synced.wait()
         self._require_synced()
         cluster_id = self._cluster_id(cluster)
-        inspection = await self._source.inspect(cluster_id)
-        return report(*inspection_from_proto(inspection, self._analyst.context_of(cluster_id, self._clock())))
+        inspection = await self._source.inspect(cluster_id, variables_only=variables_only)
+        response = report(*inspection_from_proto(inspection, self._analyst.context_of(cluster_id, self._clock())))
+        if variables_only and len(inspection.servers) > 1 and not inspection.schemas:
+            reason = "the replicas have not been compared with the primary yet; `primacy preflight CLUSTER` does that"
+            response.undecided.add(severity=ADVICE_SEVERITY_NOTE, check="compared", reason=reason)
+        return response
 
     async def preflight_fleet(self, page_size: int, page_token: str) -> PreflightResponse:
         """Return one page of the preflights of all clusters. It ends early if reading them takes long."""
@@ -427,7 +438,7 @@ class AnalysisApp:
 
         async def check_next_ones() -> None:
             for number, place in unread:
-                parts[number] = await self._preflight_in_fleet(*place)
+                parts[number] = await self._preflight_in_fleet(*place, variables_only=len(places) > _MANY_CLUSTERS)
                 if monotonic_s() > deadline_s:
                     return
 
@@ -440,10 +451,10 @@ class AnalysisApp:
             fleet.MergeFrom(parts[number])
         return fleet
 
-    async def _preflight_in_fleet(self, alias: str, cluster_id: str) -> PreflightResponse:
+    async def _preflight_in_fleet(self, alias: str, cluster_id: str, *, variables_only: bool) -> PreflightResponse:
         """Return the preflight of a cluster with its name in each entry, and without its fixes."""
         try:
-            part = await self.preflight(cluster_id)
+            part = await self.preflight(cluster_id, variables_only=variables_only)
         except DomainError as error:
             part = PreflightResponse()
             part.undecided.add(severity=ADVICE_SEVERITY_CRITICAL, check="readable", reason=str(error))

@@ -60,10 +60,10 @@ class DiscoveryClient:
         except grpc.aio.AioRpcError as error:
             raise DependencyUnavailable(self._name, transport_message(error)) from None
 
-    async def inspect(self, cluster_id: str) -> discovery_pb2.InspectResponse:
+    async def inspect(self, cluster_id: str, *, variables_only: bool) -> discovery_pb2.InspectResponse:
         """Read the servers of a cluster now, with their variables and accounts."""
         try:
-            request = discovery_pb2.InspectRequest(cluster=cluster_id)
+            request = discovery_pb2.InspectRequest(cluster=cluster_id, variables_only=variables_only)
             return await self._stub.Inspect(request, timeout=_INSPECT_TIMEOUT_S, metadata=forwarded_caller())
         except grpc.aio.AioRpcError as error:
             raise DependencyUnavailable(self._name, transport_message(error)) from None

@@ -15,7 +15,7 @@ class TopologySource(Protocol):
     def watch(self) -> AsyncGenerator[TopologyEvent]:
         """Yield a snapshot, then every change and keep-alive messages."""
 
-    async def inspect(self, cluster_id: str) -> discovery_pb2.InspectResponse:
+    async def inspect(self, cluster_id: str, *, variables_only: bool) -> discovery_pb2.InspectResponse:
         """Read the servers of a cluster now, with their variables and accounts."""
 
     @property

@@ -70,10 +70,10 @@ class Inspector:
         """By cluster ID. Two readings of a server would share its connection, and the first to end closes it."""
         self._seed_turns = [asyncio.Lock() for _ in range(_SEEDS_AT_ONCE)]
         """Two checks of one seed get the same lock, for the same reason."""
-        self._waiting: dict[str, asyncio.Task[pb.InspectResponse]] = {}
+        self._waiting: dict[tuple[str, bool], asyncio.Task[pb.InspectResponse]] = {}
 
-    async def inspect(self, cluster: str) -> pb.InspectResponse:
-        """Read a cluster (id or exact alias) now.
+    async def inspect(self, cluster: str, *, variables_only: bool = False) -> pb.InspectResponse:
+        """Read a cluster (id or exact alias) now; with `variables_only`, without a new probe or comparison.
 
         Waiting calls for a cluster share one result, because each preflight queries all servers over new connections.
 
@@ -82,9 +82,9 @@ class Inspector:
         """
         await self._app.wait_ready()
         cluster_id = self._app.cluster(cluster).cluster_id
-        if cluster_id not in self._waiting:
-            self._waiting[cluster_id] = asyncio.create_task(self._inspect(cluster_id))
-        return await asyncio.shield(self._waiting[cluster_id])
+        if (key := (cluster_id, variables_only)) not in self._waiting:
+            self._waiting[key] = asyncio.create_task(self._inspect(cluster_id, variables_only=variables_only))
+        return await asyncio.shield(self._waiting[key])
 
     async def why_unreadable(self, key: InstanceKey) -> str:
         """Return why a server could not be discovered, or "" if a login succeeds. It is not monitored afterwards."""
@@ -100,12 +100,14 @@ class Inspector:
                 self._queries.forget(key)
         return next((f"{key}: {gap.problem}" for gap in results.gaps), "")
 
-    async def _inspect(self, cluster: str) -> pb.InspectResponse:
+    async def _inspect(self, cluster: str, *, variables_only: bool) -> pb.InspectResponse:
         async with self._turns[cluster], self._places:
-            del self._waiting[cluster]
+            del self._waiting[cluster, variables_only]
             keys = [instance.key for instance in self._app.instances(cluster)]
-            await self._app.refresh_all(keys)
-            gaps = () if await self._app.comparer.compare(cluster, with_schemas=True) else (_STILL_READING,)
+            gaps: tuple[str, ...] = ()
+            if not variables_only:
+                await self._app.refresh_all(keys)
+                gaps = () if await self._app.comparer.compare(cluster, with_schemas=True) else (_STILL_READING,)
             schemas = [
                 replace(last, not_compared=(*gaps, *last.not_compared)) for last in self._app.comparer.schemas(cluster)
             ]

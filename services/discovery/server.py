@@ -192,7 +192,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def Inspect(self, request: pb.InspectRequest, context: Context) -> pb.InspectResponse:
         """Return the variables and accounts of the servers of a cluster."""
-        return await self._inspection.inspect(_required_cluster(request.cluster))
+        return await self._inspection.inspect(_required_cluster(request.cluster), variables_only=request.variables_only)
 
     async def GetDiscoveryStatus(
         self, request: pb.GetDiscoveryStatusRequest, context: Context

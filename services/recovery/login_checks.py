@@ -6,6 +6,7 @@ In a large fleet, it covers those that failed or were checked longest ago.
 
 import asyncio
 import time
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Final, NamedTuple, NoReturn
@@ -74,6 +75,7 @@ _LATE_S: Final = 0.05
 """A login that starts later than this shows that processor time is short, and puts off the next ones."""
 _THREADS: Final = 4
 _TICK_S: Final = 0.5
+_POLL_S: Final = 0.03
 _ACCOUNT: Final = "SELECT CURRENT_USER() AS account"
 _SCHEDULER: Final = "SELECT @@GLOBAL.event_scheduler AS state"
 _TIMEOUT: Final = timedelta(seconds=5)
@@ -109,6 +111,7 @@ class _ClusterLogins:
         version: That of the cluster when `servers` were selected.
         basis: What the last turn depended on; its result is void when this changes.
         begin_s: The start of the last turn that has a result.
+        waiting: The number of callers that wait for a result. Their turn comes first, and has no pauses.
     """
 
     version: object = None
@@ -118,6 +121,7 @@ class _ClusterLogins:
     due_s: float = 0.0
     valid_until_s: float = 0.0
     failed_turns: int = 0
+    waiting: int = 0
     checked_s: dict[InstanceKey, float] = field(default_factory=dict)
     problems: dict[InstanceKey, Condition] = field(default_factory=dict)
     users: dict[InstanceKey, list[ReplicationUser]] = field(default_factory=dict)
@@ -139,6 +143,7 @@ class LoginChecks:
         self._clusters: dict[str, _ClusterLogins] = {}
         self._running: set[str] = set()
         self._next_login_s = 0.0
+        self._requested = asyncio.Event()
 
     @property
     def checked(self) -> list[str]:
@@ -167,11 +172,13 @@ class LoginChecks:
         try:
             async with asyncio.TaskGroup() as tasks:
                 while True:
-                    await asyncio.sleep(until_tick_s(_TICK_S))
+                    with suppress(TimeoutError):
+                        await asyncio.wait_for(self._requested.wait(), until_tick_s(_TICK_S))
+                    self._requested.clear()
                     if not state.ready or state.is_failing_over(utc_now()):
                         continue
                     await self._update_clusters()
-                    for cluster_id in self._due()[: 2 * _THREADS - len(self._running)]:
+                    for cluster_id in self._due():
                         self._running.add(cluster_id)
                         tasks.create_task(self._turn(cluster_id, self._clusters[cluster_id], threads))
         finally:
@@ -180,10 +187,20 @@ class LoginChecks:
         raise AssertionError("the loop ends only by cancellation")
 
     async def check_now(self, cluster_id: str) -> None:
-        logins, asked_s = self._clusters.get(cluster_id), time.monotonic()
-        while logins and logins.begin_s < asked_s and time.monotonic() < asked_s + _TIMEOUT.total_seconds():
-            logins.due_s = min(logins.due_s, logins.begin_s + _RETRY_S)  # Requests must not flood a server with logins.
-            await asyncio.sleep(_TICK_S / 5)
+        """Wait a few seconds for the result of a turn that begins after this call."""
+        if (logins := self._clusters.get(cluster_id)) is None:
+            return
+        asked_s = time.monotonic()
+        logins.waiting += 1
+        try:
+            while logins.begin_s < asked_s and time.monotonic() < asked_s + _TIMEOUT.total_seconds():
+                # Refused logins count towards a lock of the account, so requests must not repeat them at once.
+                logins.due_s = min(logins.due_s, logins.begin_s + (_RETRY_S if logins.problems else 0))
+                if cluster_id not in self._running and logins.due_s <= time.monotonic():
+                    self._requested.set()
+                await asyncio.sleep(_POLL_S)
+        finally:
+            logins.waiting -= 1
 
     async def _update_clusters(self) -> None:
         state, credentials = self._node.state, self._settings.credentials
@@ -226,11 +243,15 @@ class LoginChecks:
         return mode is not Mode.OBSERVE and is_usable
 
     def _due(self) -> list[str]:
+        """Return the clusters whose turn begins now."""
         now_s = time.monotonic()
         due = sorted(
-            (logins.due_s, cluster_id) for cluster_id, logins in self._clusters.items() if logins.due_s <= now_s
+            (not logins.waiting, logins.due_s, cluster_id)
+            for cluster_id, logins in self._clusters.items()
+            if logins.due_s <= now_s and cluster_id not in self._running
         )
-        return [cluster_id for _, cluster_id in due if cluster_id not in self._running]
+        room = 2 * _THREADS - len(self._running)
+        return [cluster_id for place, (is_routine, _, cluster_id) in enumerate(due) if place < room or not is_routine]
 
     async def _turn(self, cluster_id: str, logins: _ClusterLogins, threads: TaskThreads) -> None:
         period_s = max(_PERIOD_S, len(self._clusters) / _LOGINS_PER_S)
@@ -243,6 +264,8 @@ class LoginChecks:
             logins.servers, key=lambda server: (server.key not in logins.problems, logins.checked_s.get(server.key, 0))
         )
         for server in servers[: max(1, int(share * len(servers)))]:
+            if not logins.waiting:
+                await self._pause()
             result = await self._check(server, threads)
             if logins.basis is not basis:
                 break
@@ -306,12 +329,14 @@ class LoginChecks:
                 return report_scheduler_off(replica, name, event)
         return None
 
-    async def _check(self, server: Instance, threads: TaskThreads) -> Condition | _Login:
+    async def _pause(self) -> None:
         now_s = time.monotonic()
         due_s = self._next_login_s = max(now_s, self._next_login_s + 1 / _LOGINS_PER_S)
         await asyncio.sleep(due_s - now_s)
         if time.monotonic() - due_s > _LATE_S:
             self._next_login_s += _TICK_S
+
+    async def _check(self, server: Instance, threads: TaskThreads) -> Condition | _Login:
         if self._node.state.is_failing_over(utc_now()):  # A login with TLS takes 10 ms of CPU time at each end.
             await asyncio.sleep(until_tick_s(_TICK_S))
         session, limit = MysqlAdapter(self._settings).session(server.key), TimeLimit(_TIMEOUT)

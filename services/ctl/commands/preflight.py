@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Annotated, Final
 
 import typer
@@ -74,7 +75,7 @@ async def preflight(
     could not be checked.
 
     Without CLUSTER, it checks all clusters, and shows each finding once, with the clusters that have it. --full then
-    adds the servers and the fixes.
+    adds the servers and the fixes. For more than 100 clusters, it uses the last comparison of schemas and accounts.
 
     --apply shows its changes and their price, asks, makes them, and lists what is left. It restarts no server. MariaDB
     cannot persist settings, so its agent writes them to an option file if it allows that. Otherwise they are printed.
@@ -95,11 +96,25 @@ async def preflight(
 
 
 async def _report(suite: Suite, cluster: str) -> analysis_pb2.PreflightResponse:
-    request = analysis_pb2.PreflightRequest(cluster=cluster)
-    report = await suite.first(ANALYSIS.call(lambda stub: stub.Preflight, request))
-    await _complete_remedies(suite, report)
+    def read_health(*, check_logins: bool = False) -> Awaitable[health_pb2.GetHealthResponse]:
+        request = health_pb2.GetHealthRequest(cluster=cluster, check_logins=check_logins)
+        return suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
+
+    async def check_logins() -> None:
+        with suppress(CtlError):  # The health is read again once the servers have been read.
+            await read_health(check_logins=True)
+
+    request, start_s = analysis_pb2.PreflightRequest(cluster=cluster), monotonic_s()
+    logins = asyncio.create_task(check_logins())
     try:
-        _add_health(report, await _readiness(suite, cluster))
+        report = await suite.first(ANALYSIS.call(lambda stub: stub.Preflight, request))
+        await _complete_remedies(suite, report)
+        await logins
+    finally:
+        logins.cancel()
+    try:
+        health = await _settled_health(read_health, start_s)
+        _add_health(report, _list_unmet(health.fleet.conditions, health.clusters))
     except CtlError as error:
         report.undecided.add(severity=_BREAKS, check="failover-ready", reason=str(error))
     report.advice.sort(key=lambda advice: advice.severity != _BREAKS)
@@ -107,7 +122,7 @@ async def _report(suite: Suite, cluster: str) -> analysis_pb2.PreflightResponse:
 
 
 async def _report_fleet(suite: Suite) -> analysis_pb2.PreflightResponse:
-    read_count = 0
+    read_count, start_s = 0, monotonic_s()
 
     async def read_page(request: analysis_pb2.PreflightRequest) -> analysis_pb2.PreflightResponse:
         nonlocal read_count
@@ -120,7 +135,7 @@ async def _report_fleet(suite: Suite) -> analysis_pb2.PreflightResponse:
     report = await all_pages(read_page, analysis_pb2.PreflightRequest())
     await _complete_remedies(suite, report)
     try:
-        health = await _settled_health(lambda _: get_health(suite, ""))
+        health = await _settled_health(lambda: get_health(suite, ""), start_s)
     except CtlError as error:
         report.undecided.add(severity=_BREAKS, check="failover-ready", reason=str(error))
         return report
@@ -131,27 +146,16 @@ async def _report_fleet(suite: Suite) -> analysis_pb2.PreflightResponse:
     return report
 
 
-async def _readiness(suite: Suite, cluster: str) -> list[Condition]:
-    """Return the unmet conditions that only the nodes know."""
-
-    def read(is_first: bool) -> Awaitable[health_pb2.GetHealthResponse]:
-        request = health_pb2.GetHealthRequest(cluster=cluster, check_logins=is_first)
-        return suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
-
-    health = await _settled_health(read)
-    return _list_unmet(health.fleet.conditions, health.clusters)
-
-
 async def _settled_health(
-    read: Callable[[bool], Awaitable[health_pb2.GetHealthResponse]],
+    read: Callable[[], Awaitable[health_pb2.GetHealthResponse]], start_s: float
 ) -> health_pb2.GetHealthResponse:
-    """Return the health, after waiting a while for conditions that may be transient. `read` gets True at first."""
-    deadline_s, health = monotonic_s() + _PENDING_S, await read(True)
+    """Return the health, once no condition may be transient, or a while after the start of the preflight."""
+    deadline_s, health = start_s + _PENDING_S, await read()
     while monotonic_s() <= deadline_s and any(
         condition.pending for condition in _list_unmet(health.fleet.conditions, health.clusters)
     ):
         await asyncio.sleep(_POLL_S)
-        health = await read(False)
+        health = await read()
     return health
 
 

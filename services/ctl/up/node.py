@@ -1,6 +1,7 @@
-"""Runs the five services of a node in one process and one event loop: `python -m services.ctl.up.node`.
+"""Runs the five services of a node in one process: `python -m services.ctl.up.node`.
 
 Most of the memory of an idle service is imported modules, which they share here. They still call each other by gRPC.
+Consensus has its own thread and event loop: long work of another service must not delay a heartbeat, and cost the lead.
 If one service fails, the whole process ends at once, as in a crash. Otherwise they stop in the reverse order of their
 start, so that recovery releases its lease before consensus transfers the leadership.
 """
@@ -11,8 +12,9 @@ import logging
 import os
 import signal
 from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from importlib import import_module
 from typing import Final, NoReturn, TextIO
 
@@ -80,11 +82,17 @@ async def serve_all(services: Mapping[Service, Serve], stop: asyncio.Event, fail
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(_THREADS))
     stops = {service: asyncio.Event() for service in services}
 
-    async def serve(service: Service) -> None:
+    async def serve(service: Service, stop_service: asyncio.Event) -> None:
         with _failing_as(service, fail):
-            await services[service](stops[service])
+            await services[service](stop_service)
 
-    tasks = {service: asyncio.create_task(serve(service)) for service in services}
+    def start(service: Service) -> asyncio.Task[None]:
+        run = partial(serve, service)
+        return asyncio.create_task(
+            _in_own_loop(run, stops[service]) if service is Service.CONSENSUS else run(stops[service])
+        )
+
+    tasks = {service: start(service) for service in services}
     await stop.wait()
     deadline_s = asyncio.get_running_loop().time() + STOP_S
     for service in reversed(tasks):
@@ -92,6 +100,24 @@ async def serve_all(services: Mapping[Service, Serve], stop: asyncio.Event, fail
         _, running = await asyncio.wait([tasks[service]], timeout=deadline_s - asyncio.get_running_loop().time())
         if running:
             fail(service, ServiceFailed(1, "it did not stop in time"))
+
+
+async def _in_own_loop(serve: Serve, stop: asyncio.Event) -> None:
+    """Run a service in another thread. An event belongs to one loop, so a future carries `stop` there."""
+    stopping = Future[None]()
+
+    async def run() -> None:
+        own_stop = asyncio.Event()
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(_THREADS))
+        asyncio.wrap_future(stopping).add_done_callback(lambda _: own_stop.set())
+        await serve(own_stop)
+
+    ended = asyncio.get_running_loop().run_in_executor(None, asyncio.run, run())
+    try:
+        await stop.wait()
+    finally:
+        stopping.set_result(None)
+    await ended
 
 
 def stop_signal(stop: asyncio.Event, hurry: Callable[[], object]) -> None:

@@ -33,7 +33,7 @@ class FakeSource:
         if len(self.read_keys) % 2:
             raise DependencyUnavailable("discovery", "cut by the test")
 
-    async def inspect(self, cluster_id: str) -> discovery_pb2.InspectResponse:
+    async def inspect(self, cluster_id: str, *, variables_only: bool) -> discovery_pb2.InspectResponse:
         raise DependencyUnavailable("discovery", "it has no servers")
 
     async def watch(self) -> AsyncGenerator[TopologyEvent]:

@@ -283,20 +283,35 @@ class SlowSource(FakeSource):
 
     def __init__(self) -> None:
         super().__init__()
-        self.running, self.counts = 0, []
+        self.running, self.counts, self.variables_only = 0, [], set()
 
-    async def inspect(self, cluster_id: str) -> discovery_pb2.InspectResponse:
+    async def inspect(self, cluster_id: str, *, variables_only: bool) -> discovery_pb2.InspectResponse:
         self.running += 1
+        self.variables_only.add(variables_only)
         self.counts.append(self.running)
         await asyncio.sleep(4 if self.counts[1:] else 9)
         self.running -= 1
-        return await super().inspect(cluster_id)
+        return await super().inspect(cluster_id, variables_only=variables_only)
 
 
 class LoopTime(RealSystem):
     @staticmethod
     def monotonic_s() -> float:
         return asyncio.get_running_loop().time()
+
+
+@pytest.mark.parametrize(("cluster_count", "expected"), [(100, {False}), (101, {True})])
+def test_preflight_of_a_large_fleet_reads_only_variables(cluster_count: int, expected: set[bool]) -> None:
+    async def scenario() -> None:
+        source, names = SlowSource(), [f"shard-{number}" for number in range(cluster_count)]
+        app = AnalysisApp(source, FakeHealth(), lambda: at(2), AnalysisLimits(), 10)
+        running = asyncio.create_task(app.run())
+        source.say(replace(a_topology(), clusters={name: Cluster(name, name) for name in names}))
+        await app.preflight_fleet(8, "")
+        assert source.variables_only == expected
+        running.cancel()
+
+    run_virtually(scenario())
 
 
 def test_preflight_of_the_fleet_reads_eight_clusters_at_once_and_lists_each_once() -> None:

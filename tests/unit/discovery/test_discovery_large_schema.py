@@ -97,6 +97,16 @@ def test_inspection_returns_the_known_differences_before_its_caller_gives_up() -
     run_virtually(scenario())
 
 
+def test_inspection_of_variables_only_uses_the_last_comparison() -> None:
+    async def scenario() -> None:
+        async with compared_fleet() as (app, _, schemas):
+            response = await Inspector(app, ScriptedRunner()).inspect("p:3306", variables_only=True)
+            assert "s.refund" in response.schemas[0].differences[0].text
+            assert (len(response.servers), schemas.read_count) == (len(FLEET), 0)
+
+    run_virtually(scenario())
+
+
 def test_repair_is_found_although_a_refresh_times_out() -> None:
     async def scenario() -> None:
         async with compared_fleet() as (app, _, schemas):

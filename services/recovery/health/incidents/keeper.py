@@ -29,6 +29,8 @@ log = logging.getLogger(__name__)
 _TICK_S: Final = 0.5
 _REVIEW: Final = timedelta(seconds=5)
 """The pause between two updates of an open incident whose status has long been the same."""
+_REVIEWS_PER_TICK: Final = 16
+"""How many clusters are updated only because time has passed. A change of the fleet's policy can open a thousand."""
 _MAX_UNSTORED: Final = 2_000
 _FORGOTTEN: Final = pb.Story(now="primacy no longer monitors this cluster.")
 
@@ -112,7 +114,7 @@ class IncidentKeeper:
         if state.journal_index != self._journal_index:
             changed = (record for record in state.journal.records.values() if record.log_index > self._journal_index)
             recovered, self._journal_index = {record.recovery.cluster_id for record in changed}, state.journal_index
-        earlier, self._tracked = self._tracked, {}
+        earlier, self._tracked, reviews = self._tracked, {}, []
         for cluster_id in dict.fromkeys((*clusters, *filter(None, self._trackers))):
             health = clusters.get(cluster_id)
             last_health, since, update_time = earlier.get(cluster_id, (None, now, now))
@@ -123,8 +125,17 @@ class IncidentKeeper:
                 is_due = now - since <= 3 * _REVIEW or now - update_time >= _REVIEW
             else:
                 is_due = update_time < since + SAMPLE_DELAY  # A recovery is added a moment after its end.
-            self._tracked[cluster_id] = health, since, now if is_due else update_time
+            self._tracked[cluster_id] = health, since, update_time
             if is_due:
+                is_urgent = (
+                    since == now or not is_open or (health is not None and health.verdict == pb.VERDICT_CRITICAL)
+                )
+                reviews.append((not is_urgent, update_time, cluster_id))
+        urgent_count = sum(not can_wait for can_wait, _, _ in reviews)
+        chosen = {cluster_id for _, _, cluster_id in sorted(reviews)[: urgent_count + _REVIEWS_PER_TICK]}
+        for _, _, cluster_id in reviews:
+            if cluster_id in chosen:
+                self._tracked[cluster_id] = *self._tracked[cluster_id][:2], now
                 yield cluster_id
 
     def _track(self, status: Status, now: datetime) -> None:
