@@ -253,9 +253,7 @@ async def test_node_that_restarts_while_dns_hangs_uses_stored_addresses_that_it_
     "flavor", [pytest.param(Flavor.MYSQL, marks=MYSQL), pytest.param(Flavor.MARIADB, marks=MARIADB)]
 )
 async def test_strict_cluster_that_follows_the_preflight_needs_no_dns_for_a_failover(flavor: Flavor) -> None:
-    layout = Layout(
-        "world", flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1",), fleet_policy=ASYNCHRONOUS
-    )
+    layout = Layout("world", flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1",))
     async with install_world(layout, applications=False) as world:
         primary, preferred, _ = world.servers
         await world.require(f"policy set {CLUSTER} --durability strict --reason test")
@@ -281,9 +279,7 @@ async def test_strict_cluster_that_follows_the_preflight_needs_no_dns_for_a_fail
 )
 async def test_strict_writes_resume_while_dns_hangs_for_stock_servers(flavor: Flavor) -> None:
     """The replica looks up its dead source, and the new primary then looks up the replica."""
-    layout = Layout(
-        "world", flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1",), fleet_policy=ASYNCHRONOUS
-    )
+    layout = Layout("world", flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1",))
     async with install_world(layout, applications=False) as world:
         primary, preferred, sibling = world.servers
         await world.require(f"policy set {CLUSTER} --durability strict --reason test")

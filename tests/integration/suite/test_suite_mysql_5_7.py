@@ -124,6 +124,6 @@ async def test_preflight_and_status_without_the_instrument_for_metadata_locks(la
             writing = asyncio.ensure_future(p.execute("INSERT INTO app.writes (id) VALUES (1)", timeout_s=100))
             await eventually(partial(p.query, _WAITING_FOR_READ_LOCK), within=20)
 
-            status = await status_with(operator, "writes FAIL", "global read lock")
+            status = await status_with(operator, "writes FAIL", "holds or requests a lock")
             assert "is healthy" not in status
         await writing
