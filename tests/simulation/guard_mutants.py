@@ -66,7 +66,11 @@ def run_tests(module: ModuleType, tree: ast.Module) -> int:
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     os.environ.pop("PYTEST_ADDOPTS", None)  # It may name options of the `conftest.py` that is not loaded.
+    earlier = dict(vars(module))
     exec(ast.unparse(tree), vars(module))
+    for name, function in earlier.items():  # Other modules have imported the functions by name.
+        if inspect.isfunction(function):
+            function.__code__ = vars(module)[name].__code__
     os._exit(pytest.main([*BARE_PYTEST, "tests/unit/recovery/core/safety/test_recovery_guards.py"]))
 
 
