@@ -97,10 +97,8 @@ def _is_strict(durability: str) -> bool:
 
 
 def published_cases(runs: int) -> dict[Case, int]:
-    """Return the cases of the benchmarks page. Those that wait for a timeout get a third of the runs."""
-    kills = (Case(), Case("kill", "strict", 20))
-    cases = dict.fromkeys(kills, runs) | {Case("vanish"): math.ceil(runs / 3)}
-    return dict(sorted(cases.items(), key=lambda item: item[0].durability))  # The policy changes only once.
+    """Return the cases of the benchmarks page, where `alternatives` has those without distance."""
+    return {Case("kill", rtt_ms=20): runs, Case("vanish", rtt_ms=20): math.ceil(runs / 3)}
 
 
 async def measure(cases: dict[Case, int], flavors: Sequence[Flavor]) -> None:

@@ -58,8 +58,6 @@ _NODE_ROWS: Final = {
     "start_to_healthy_s": "from the start until healthy, s",
     "start_cpu_s": "processor time of the start, s",
     "idle_percent_of_a_core": "idle, % of a core for each node",
-    "write_outage_ms": "write outage, ms",
-    "stated_outage_ms": "the outage that primacy states, ms",
     "failover_cpu_ms": "processor time of all nodes, ms",
     "follower_cpu_ms": "of that on followers, ms",
 }

@@ -115,7 +115,9 @@ def _command(command: Any, path: str, common: Collection[str]) -> Iterator[str]:
         yield f"`{path} {' '.join(synopsis)}`\n"
     summary, *paragraphs = inspect.cleandoc(command.help or "").split("\n\n")
     yield f"{summary}\n"
-    yield from (f"{paragraph}\n" for paragraph in paragraphs if "exit code" in _one_line(paragraph).lower())
+    for paragraph in map(_one_line, paragraphs):
+        if exit_codes := re.search(r"(?:^|(?<=\. ))(?:(?!\. ).)*[Ee]xit code.*", paragraph):
+            yield f"{exit_codes[0]}\n"
     if details:
         yield "\n".join(details) + "\n"
 
