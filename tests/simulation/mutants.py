@@ -108,8 +108,8 @@ _OF_A_READER: Final = (
     Mutant(
         "bounded-rule-accepts-unknown-loss",
         f"{_CORE}.safety.loss_rule:check_loss",
-        "is LossState.UNKNOWN:",
-        "is LossState.UNKNOWN and loss.gtid_set:",
+        "is not LossRule.BOUNDED:",
+        "is not LossRule.BOUNDED or (loss.state is LossState.UNKNOWN and not loss.gtid_set):",
     ),
     Mutant(
         "fence-ends-semi-sync-wait-first",
