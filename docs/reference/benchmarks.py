@@ -561,7 +561,10 @@ def _reads(lines: Sequence[Line]) -> Iterable[str]:
             *map(row_of, slowest),
         ),
     )
-    yield f"The last {_SLOWEST_READS} rows are the slowest calls that finished with {sizes[-1]:,} servers."
+    yield (
+        f"Each call had at most {_runs(max(timed, key=lambda line: line['n']))}. The last {_SLOWEST_READS} rows are the"
+        f" slowest calls that finished with {sizes[-1]:,} servers."
+    )
     for line in lines:
         if line not in timed:
             yield f"`{line['call']}` with {line['instances']:,} servers is not in the table, because {line['reason']}."
