@@ -11,6 +11,7 @@ import os
 import pwd
 import socket
 import struct
+import threading
 import time
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -99,9 +100,16 @@ class LocalUsers:
             return (uid, cookie) if state == _ESTABLISHED and inode else None
 
 
-@cache
 def local_users() -> LocalUsers:
-    """Return the instance of this process, for the event loop's thread; raise `OSError` if it is not supported."""
+    """Return the instance of this thread; raise `OSError` if it is not supported.
+
+    A node in one process has two event loops. With one socket, each could receive the kernel's answer for the other.
+    """
+    return _local_users_of(threading.get_ident())
+
+
+@cache
+def _local_users_of(_thread_id: int) -> LocalUsers:
     return LocalUsers()
 
 
