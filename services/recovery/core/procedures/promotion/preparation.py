@@ -42,15 +42,17 @@ from services.shared.topology.role import REPLACED
 def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedure[None]:
     """Fence the members whose role forbids writes, and set `read_only` on replicas that were left writable.
 
-    Any other server that acts as a primary is left to the guard, because an operator may have promoted it. A replica
-    gets a full fence if `read_only` was blocked by commits that wait for an acknowledgement which will never come.
+    A candidate whose promotion has failed is fenced too: this recovery has removed its channel, not an operator. Any
+    other server that acts as a primary is left to the guard, because an operator may have promoted it. A replica gets a
+    full fence if `read_only` was blocked by commits that wait for an acknowledgement which will never come.
     """
     situation, steps, replica_keys = run.situation(), [], []
     for writer in find_possible_writers(situation, besides):
         server = run.server(writer.instance)
         if writer.waiver is not None or server.key == situation.failed or not server.takes_writes:
             continue
-        if situation.cluster.role_of(server.key) in REPLACED and server.key != situation.target:
+        is_replaced = situation.cluster.role_of(server.key) in REPLACED and server.key != situation.target
+        if is_replaced or _is_half_promoted(run, server):
             steps.append(final_fence_step(server))
         elif not situation.acts_as_primary(server):
             steps.append(make_step(server, StepKind.MAKE_READ_ONLY, [_choose_read_only_operation(server)]))
@@ -58,6 +60,12 @@ def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedur
     yield Together(steps)
     if held_up_replicas := [server for server in map(run.server, replica_keys) if is_held_up_by_own_commits(server)]:
         yield Together([final_fence_step(server, commits_wait=True) for server in held_up_replicas])
+
+
+def _is_half_promoted(run: Run, server: Instance) -> bool:
+    """Return whether a server has lost its channel in a promotion that has failed, as when it restarts in between."""
+    promotion = run.recovery.last_step(StepKind.PROMOTE, server.key)
+    return promotion is not None and promotion.state is StepState.FAILED and not server.channels_in_use
 
 
 def _choose_read_only_operation(replica: Instance) -> SetReadOnly:
