@@ -94,8 +94,12 @@ class Statement:
         return self.text[: mask.start("quoted")], self._secret, self.text[mask.end() :]
 
     def hidden(self, text: str) -> str:
-        """Return a text from elsewhere with the secret replaced."""
-        return text.replace(literal(self._secret)[1:-1], "***").replace(self._secret, "***") if self._secret else text
+        """Return a text from elsewhere without the secret, or its start: servers shorten what their errors quote."""
+        if not self._secret:
+            return text
+        forms, shortest = (literal(self._secret)[1:-1], self._secret), min(len(self._secret), 8)
+        starts = {form[:length] for form in forms for length in range(shortest, len(form) + 1)}
+        return re.sub("|".join(map(re.escape, sorted(starts, key=len, reverse=True))), "***", text)
 
     def __str__(self) -> str:
         return self.text

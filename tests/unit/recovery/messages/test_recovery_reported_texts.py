@@ -5,6 +5,7 @@ import re
 from collections.abc import Iterable
 from copy import replace
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from primacy.consensus.v1 import journal_pb2
@@ -26,7 +27,7 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.messages import convert
 from services.shared.mysql.change_source import ChannelConfig, change_source
-from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.dialect import Dialect, Statement, literal
 from services.shared.mysql.replication_status import channels_from_rows, with_status_settings
 from services.shared.replication.upstreams import why_immovable
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters, TlsProfile
@@ -153,3 +154,11 @@ def test_upstream_is_refused_if_the_server_lists_its_filters_ambiguously() -> No
     channel = _channel({"Source_Host": "x", "Replicate_Do_DB": " a ,b", "Replicate_Rewrite_DB": "(a),b),(c,d)"})
     assert channel.settings is not None
     assert channel.settings.filters == ReplicationFilters((" a ", "b"), rewrite_databases=("a)->b", "c->d"))
+
+
+@pytest.mark.parametrize("password", ["abc0123456" * 11, "é'x" * 40, "8 letters'" + "\\z" * 50])
+def test_error_that_quotes_the_start_of_a_password_shows_none_of_it(password):
+    statement = Statement("CHANGE MASTER TO MASTER_PASSWORD = '***'", password)
+    too_long = "String '{}...' is too long for MASTER_PASSWORD"  # Error 1470 of MariaDB.
+    assert statement.hidden(too_long.format(password[:67])) == too_long.format("***")
+    assert statement.hidden(f"near {statement.sql().partition('= ')[2][:80]}") == "near '***"
