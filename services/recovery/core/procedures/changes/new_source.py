@@ -12,6 +12,7 @@ from services.recovery.core.model import sequences
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
 from services.recovery.core.model.operations import (
     ChangeSource,
+    SetSemiSync,
     StartReplica,
     StopReplica,
     Threads,
@@ -127,6 +128,10 @@ def plan_take_source(context: ChangeContext) -> ChangePlan:
     upper_source = context.get_responding(context.get_channel(source).source)
     up_steps = _move_steps(context, replica, upper_source)
     sibling = replace(replica, channels=(channel.from_source(upper_source.key),))
+    # It takes over the acknowledgements too. Strict durability leaves them off on a replica of a replica.
+    if upper_source.semi_sync.source_enabled and source.is_acknowledging and replica.semi_sync.replica_enabled is False:
+        up_steps = (change_step(replica, "acknowledge commits", SetSemiSync(replica=True)), *up_steps)
+        sibling = replace(sibling, semi_sync=replace(sibling.semi_sync, replica_enabled=True))
     halfway_context = replace(context, cluster=context.cluster.with_readings((sibling,)))
     down_steps = _move_steps(halfway_context, source, sibling)
     _check_acknowledgements(halfway_context, upper_source.key, down_steps)

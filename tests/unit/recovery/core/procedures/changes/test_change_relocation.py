@@ -9,6 +9,7 @@ from services.recovery.core.model.operations import (
     ChangeSource,
     ExpectSource,
     PositionOf,
+    SetSemiSync,
     WaitForPosition,
     WaitForTransactions,
 )
@@ -261,6 +262,9 @@ def test_swap_keeps_the_last_semi_synchronous_replica() -> None:
     lower, kind = running("a", source=key("b")), ChangeKind.TAKE_SOURCE
     assert planned(*servers, lower, kind=kind).refusal is ChangeRefusal.TOO_FEW_ACKNOWLEDGE
     assert planned(*servers, replace(lower, semi_sync=semi_sync), kind=kind).refusal is None
+    switched_off = replace(lower, semi_sync=replace(ALIVE.semi_sync, replica_enabled=False))
+    first, *_ = planned(*servers, switched_off, kind=kind).steps
+    assert (host_of(first), first.operations) == ("a", (SetSemiSync(replica=True),))
 
 
 @pytest.mark.parametrize(
