@@ -31,7 +31,7 @@ from services.recovery.core.model.steps.catalogue import resolve_handlers
 from services.recovery.core.model.steps.catch_up import CatchUpCommand
 from services.recovery.core.model.steps.change import ChangeCommand
 from services.recovery.core.model.steps.command import Command, StepResult
-from services.recovery.core.model.steps.fence import FenceCommand, FenceResult
+from services.recovery.core.model.steps.fence import FenceCommand, FenceResult, complete_lock_out
 from services.recovery.core.model.steps.freeze import FreezeCommand
 from services.recovery.core.model.steps.rebuild import (
     DataCommand,
@@ -175,6 +175,8 @@ class StepExecutor:
                 self._counts.forget_if_open(session, instance)
                 self._lock_out(session, *planned)
             state = session.read_server(instance)
+            if planned is not None and (completion := complete_lock_out(planned[0], instance, state)):
+                self._lock_out(session, completion, planned[1])
             if state.stalled and not is_still_stalled(session, state):
                 state = replace(state, commit_wait=None)  # Its lock-out keeps discovery from seeing that.
         except MysqlError as error:

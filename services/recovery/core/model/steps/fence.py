@@ -190,3 +190,14 @@ def lock_out_step(failed: Instance) -> Step:
     """
     outcome = "sent as soon as this server responds again"
     return make_step(failed, StepKind.LOCK_OUT, fence_step(failed).operations[:1], outcome=outcome)
+
+
+def complete_lock_out(lock_out: Step, expected: Instance, found: Instance) -> Step | None:
+    """Return what must follow a lock-out that has met a new installation at the address of a former primary.
+
+    No fence completes that lock-out, and `offline_mode` would keep discovery from ever reading the server.
+    """
+    is_other = found.server_uuid not in ("", expected.server_uuid)
+    if not is_other or not lock_out.get_operations(SetOfflineMode):
+        return None
+    return replace(lock_out, operations=(SetReadOnly(True), SetOfflineMode(False)))
