@@ -26,6 +26,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.prompt import can_ask, confirm, require_consent
 from services.ctl.session import CommandSession, continues, requester
 from services.ctl.text import indent, line, strong, wrapped
+from services.shared.group.preemption import PREEMPTED_BY
 lazy from services.ctl.commands.recoveries import Progress, follow, outcome
 lazy from services.ctl.confirmation import confirm_plan, dry_run
 lazy from services.ctl.views.cluster import declaration_lines, standbys_lines
@@ -316,7 +317,9 @@ async def _rebuild_member(session: RecordSession, endpoint: str, reason: str) ->
     with continues(f"the rebuild of {endpoint} continues; run the command again for the other servers"):
         async for recovery in follow(session.suite, started.recovery.recovery_id):
             progress.show(recovery.steps)
-    if outcome(recovery) is not Exit.OK:
+    if recovery.cancelled_by.startswith(PREEMPTED_BY):  # For example, when the previous copy ends a degradation.
+        session.show_progress(line(f"{recovery.cancelled_by} has interrupted this copy, so it is repeated"))
+    elif outcome(recovery) is not Exit.OK:
         raise CtlError(f"{endpoint} was not rebuilt: {recovery.error}; this command continues there", Exit.REFUSED)
 
 

@@ -20,7 +20,6 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.cluster.situation import Situation
-from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.model.steps.configure import record_degradation_step
@@ -38,6 +37,7 @@ from services.recovery.core.safety.in_sync import (
     why_interrupted,
 )
 from services.recovery.ports import JournalRefused, JournalUnavailable
+from services.shared.group.preemption import PREEMPTED_BY
 from services.shared.registry.durability import are_commits_waiting, why_not_in_force
 from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now
 from services.shared.topology.instance import responding

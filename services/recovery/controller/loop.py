@@ -29,7 +29,6 @@ from services.recovery.controller.recoveries import NO_BLOCK, Recoveries, StartS
 from services.recovery.controller.recovery_queries import RecoveryQueries
 from services.recovery.controller.requests.handlers import Requests
 from services.recovery.core.model.finding import BlockedFinding, Finding, GateState
-from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.servers.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.decision.attempts import Attempt, Attempts
@@ -44,6 +43,7 @@ from services.recovery.core.rules.decision.earlier_recoveries import (
 from services.recovery.core.rules.decision.gates import list_closed_gates, list_passed_gates, select_gates
 from services.recovery.core.rules.decision.notes import build_publication_notes
 from services.recovery.core.rules.decision.registry_gates import Closed, GateContext
+from services.shared.group.preemption import PREEMPTED_BY
 from services.shared.registry.observers import Observation
 from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now
 from services.shared.runtime.system import new_uuid

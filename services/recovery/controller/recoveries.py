@@ -20,13 +20,7 @@ from services.recovery.core.model.binary_logs import RunningCopy
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.cluster.means import Means
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, RecoveryForbidden, RecoveryOpen
-from services.recovery.core.model.recovery import (
-    AUTOMATIC,
-    PREEMPTED_BY,
-    JournalRecord,
-    Recovery,
-    derive_trace_ids,
-)
+from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord, Recovery, derive_trace_ids
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.engine.lease import LeaseGuard
@@ -34,6 +28,7 @@ from services.recovery.core.procedures.engine.machine import Actions, RecoveryMa
 from services.recovery.core.procedures.promotion.completion import enable_wait_before_publication
 from services.recovery.core.rules.decision.registry_gates import describe_policy
 from services.recovery.ports import JournalRefused, JournalUnavailable
+from services.shared.group.preemption import PREEMPTED_BY
 from services.shared.registry.items import Registry
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable, DomainError, RequestIdReused, StaleFencingToken

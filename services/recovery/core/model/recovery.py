@@ -17,8 +17,6 @@ AUTOMATIC: Final = "automatic"
 """The requester of a recovery that started automatically."""
 DEFAULT_APPLY_TIMEOUT: Final = timedelta(seconds=10)
 """How long a promotion waits for an applier that makes no progress, unless a setting or the request overrides it."""
-PREEMPTED_BY: Final = "the recovery of "
-"""The prefix of `cancelled_by` if a more urgent recovery cancelled the recovery, and not an operator."""
 
 
 @dataclass(frozen=True, slots=True)

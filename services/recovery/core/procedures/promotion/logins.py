@@ -16,7 +16,6 @@ from collections.abc import Iterator
 from copy import replace
 
 from services.recovery.core.model.operations import ReleaseCommits
-from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.model.steps.configure import get_semi_sync_wait
@@ -24,6 +23,7 @@ from services.recovery.core.model.steps.log_in import is_move, is_visit, move_st
 from services.recovery.core.procedures.durability.semi_sync import plan_semi_sync_before_writes
 from services.recovery.core.procedures.promotion.followers import list_direct_followers, will_acknowledge
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.shared.group.preemption import PREEMPTED_BY
 from services.shared.topology.instance import Instance
 
 

@@ -21,7 +21,6 @@ from services.recovery.core.model.cluster.drift import get_rewound_gtids
 from services.recovery.core.model.cluster.situation import Situation, instance_of
 from services.recovery.core.model.operations import InstallPlugin, dialect_of
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
-from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.servers.copies import BY_AGENTS, why_agents_cannot_copy
 from services.recovery.core.model.servers.inventory import Inventory, why_not_cloned
 from services.recovery.core.model.step import Step, StepKind, StepState, make_step
@@ -37,6 +36,7 @@ from services.recovery.core.procedures.repair.fence import fence_and_compare, fe
 from services.recovery.core.procedures.repair.rejoin import attach_subject, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute, execute_or_abort, record_log_readers
 from services.recovery.core.safety.unacknowledged import is_unacknowledged_surplus
+from services.shared.group.preemption import PREEMPTED_BY
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.extra_transactions import (
     Comparison,

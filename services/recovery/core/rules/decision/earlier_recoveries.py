@@ -25,13 +25,14 @@ from typing import Final
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.operations import StopReplica, Threads, find_started_threads
-from services.recovery.core.model.recovery import PREEMPTED_BY, Recovery
+from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import STOP_PENDING, RecoveryKind, RecoveryState, StepState
 from services.recovery.core.rules.decision.directory import keeps_primary
 from services.recovery.core.rules.decision.healing import HEALED_REASON
 from services.recovery.core.rules.decision.notes import UNTIL_ACKNOWLEDGED
 from services.recovery.core.rules.decision.registry_gates import Closed, GateContext
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
+from services.shared.group.preemption import PREEMPTED_BY
 from services.shared.registry.durability import are_commits_waiting
 from services.shared.registry.items import moment
 from services.shared.registry.policy import LossRule, Policy, value_text

@@ -31,7 +31,7 @@ from services.recovery.core.model.operations import (
     render_sql,
 )
 from services.recovery.core.model.plan import ExtraTransactions
-from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
+from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.servers.commit_times import why_cannot_match
 from services.recovery.core.model.servers.positions import find_own_transactions
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, StopCause
@@ -42,6 +42,7 @@ from services.recovery.core.procedures.changes.procedure import has_left_only_a_
 from services.recovery.core.procedures.repair.discarded_gtids import get_gtids_discarded_by_copy
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.unacknowledged import find_unacknowledged_at_fence
+from services.shared.group.preemption import PREEMPTED_BY
 from services.shared.mysql.extra_transactions import Same, Unknown, compare, why_cannot_catch_up
 from services.shared.topology.drift import Cause, Drift, Drifts
 from services.shared.topology.instance import Instance

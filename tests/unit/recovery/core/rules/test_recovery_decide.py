@@ -12,7 +12,7 @@ from lab.nodes.registry_items import downtime_item, registry_after
 from services.recovery.core.model.cluster.classify import find_new_setback
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
-from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
+from services.recovery.core.model.recovery import JournalRecord, Recovery, RecoveryOptions
 from services.recovery.core.model.servers.record import ClusterRecord, MemberRecord, ReplacedPrimary, StopCause
 from services.recovery.core.model.step import STOP_PENDING, RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.steps.reconnect import reconnect_step
@@ -22,6 +22,7 @@ from services.recovery.core.rules.decision.decision import Decision, Row
 from services.recovery.core.rules.decision.declarations import declare_resume
 from services.recovery.core.rules.decision.notes import UNTIL_ACKNOWLEDGED, make_placeholder_uuid, with_back_off
 from services.recovery.core.rules.rules import TABLES
+from services.shared.group.preemption import PREEMPTED_BY
 from services.shared.group.record import Closure, Pause, unix_ms_of
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Durability, LossRule, Mode
