@@ -37,7 +37,6 @@ from lab.nodes.suite import Suite
 from lab.rebuild_hook import DatabaseHost, rebuild_hook
 from lab.replication import executed_gtids
 from lab.writer import Writer
-from services.shared.mysql.privileges import Task
 from services.shared.registry.policy import Durability
 
 _BENCH, _MODE = "heal", "power-cut"
@@ -87,9 +86,6 @@ async def _watched(
         if not has_agents and fleet.primary.flavor is Flavor.MARIADB:
             hook = rebuild_hook(socket.create_server(("127.0.0.1", 0)), host_at)
             settings["PRIMACY_RECOVERY_HOOKS"] = await stack.enter_async_context(hook)
-        elif not has_agents:
-            for task in (Task.CLONE, Task.INSTALL_PLUGINS):
-                await fleet.permit(task)
         suite = await stack.enter_async_context(Suite(fleet, directory / "suite", nodes=1, settings=settings))
         await suite.settled(fleet)
         await suite.set_policy(

@@ -219,8 +219,6 @@ async def add(installation: Installation) -> None:
         *(f"DROP USER {account.user}" for account in (accounts.reader, accounts.management)),
         *(f"DROP DATABASE {name}" for name in ("app", "lab")),
     )
-    grants = ("CLONE_ADMIN, BACKUP_ADMIN ON *.*", "INSERT ON mysql.plugin")
-    await (await installation.primary()).execute(*(f"GRANT {grant} TO {accounts.management.user}" for grant in grants))
     login = ("--admin-user", "administrator", "--admin-password-file", str(password_file))
     async with supervised(blank):
         await installation.run("add", blank.endpoint, "--cluster", installation.cluster, *login)

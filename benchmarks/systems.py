@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Final
 
 from lab import Flavor, Fleet, Lab, LabInstance
-from lab.accounts import rebuild_grants
 from lab.galera import form_galera
 from lab.group import form_group
 from lab.nodes.outcome import await_protection
@@ -69,8 +68,6 @@ async def _form_group(lab: Lab, system: System) -> tuple[LabInstance, ...]:
 
 
 async def _start_nodes(stack: AsyncExitStack, fleet: Fleet, system: System) -> Suite:
-    if system.flavor is Flavor.MYSQL:
-        await fleet.primary.execute(*rebuild_grants(fleet.credentials))
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="primacy-bench-")))
     suite = await stack.enter_async_context(
         Suite(fleet, directory, nodes=system.nodes, asynchronous=system.is_tuned, default_timers=True)

@@ -18,7 +18,7 @@ from primacy.recovery.v1 import recovery_pb2
 from demo.agreement import healthy, settled
 from demo.failure import StoryFailed
 from demo.narrator import Narrator
-from demo.servers import deploy, keep_running
+from demo.servers import keep_running
 from demo.suite import NODE_COUNT, run_command, running_suite, work_directory
 from lab import Fleet, Lab, LabError, LabInstance, Writer
 from lab.eventually import eventually
@@ -65,7 +65,7 @@ def main() -> int:
 async def _run(narrator: Narrator) -> None:
     narrator.stage("Starting three MySQL servers")
     async with Lab() as lab:
-        fleet = await deploy(lab, _TOPOLOGY)
+        fleet = await lab.deploy(_TOPOLOGY)
         narrator.stage(f"Starting {NODE_COUNT} nodes of primacy")
         with work_directory(narrator) as directory:
             async with running_suite(fleet, directory, partial(_print_event, narrator, fleet)) as nodes:

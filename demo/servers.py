@@ -4,17 +4,9 @@ import asyncio
 from collections.abc import Container
 from typing import Final
 
-from lab import Fleet, Lab, LabInstance
-from lab.accounts import rebuild_grants
+from lab import LabInstance
 
 _POLL_S: Final = 0.2
-
-
-async def deploy(lab: Lab, topology: str) -> Fleet:
-    """Start servers on which primacy has the privileges to install plugins and to rebuild."""
-    fleet = await lab.deploy(topology)
-    await fleet.primary.execute(*rebuild_grants(fleet.credentials))
-    return fleet
 
 
 async def keep_running(server: LabInstance, held: Container[str] = ()) -> None:

@@ -11,7 +11,7 @@ from demo.failure import StoryFailed
 from demo.narrator import Narrator
 from demo.proof import Proof, prove
 from demo.scene import RECOVER_WITHIN_S, Scene, published, show_recovery
-from demo.servers import deploy, keep_running
+from demo.servers import keep_running
 from demo.suite import NODE_COUNT, run_command, running_suite, work_directory
 from demo.views import NodeOpinion, opinions
 from lab import Fleet, Lab, Writer
@@ -43,7 +43,7 @@ async def tell(narrator: Narrator) -> None:
     """
     narrator.stage("Starting four MySQL servers: a primary and three replicas")
     async with Lab() as lab:
-        fleet = await deploy(lab, TOPOLOGY)
+        fleet = await lab.deploy(TOPOLOGY)
         narrator.say(", ".join(f"{instance.name} {instance.endpoint}" for instance in fleet))
         narrator.stage(f"Starting {NODE_COUNT} nodes of primacy, each with five services")
         with work_directory(narrator) as directory:

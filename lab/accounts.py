@@ -11,6 +11,7 @@ from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.privileges import READER_TASKS, RECOVERY_TASKS, Task, grant_statements, required_privileges
 from services.shared.topology.server import Flavor
 
+_MANAGEMENT_TASKS: Final = (*RECOVERY_TASKS, Task.INSTALL_PLUGINS, Task.CLONE)
 _TABLES: Final = (
     "CREATE DATABASE IF NOT EXISTS lab",
     "CREATE TABLE lab.placement (id TINYINT PRIMARY KEY DEFAULT 1, data_center VARCHAR(64) NOT NULL) ENGINE = InnoDB",
@@ -42,7 +43,7 @@ class Credentials:
     Attributes:
         root: May do all.
         reader: `primacy_reader`: exactly the documented privileges of discovery.
-        management: `primacy`: exactly the documented privileges of recovery, without the optional ones.
+        management: `primacy`: the documented privileges of recovery, with those that the default durability needs.
         replication: `repl`: what a replica signs in with.
         app: Reads and writes rows of the database `app`, no more; stops at `read_only`.
     """
@@ -75,11 +76,11 @@ class Credentials:
 def account_statements(flavor: Flavor, version: tuple[int, int, int], credentials: Credentials) -> tuple[str, ...]:
     """Return the statements that make the accounts and the lab's tables on an empty server."""
     dialect = Dialect.for_server(flavor, version)
-    reader, management = (", ".join(required_privileges(tasks, dialect)) for tasks in (READER_TASKS, RECOVERY_TASKS))
+    reader, management = (required_privileges(tasks, dialect) for tasks in (READER_TASKS, _MANAGEMENT_TASKS))
     grants = (
         (credentials.root, "ALL ON *.*", " WITH GRANT OPTION"),
-        (credentials.reader, f"{reader} ON *.*", ""),
-        (credentials.management, f"{management} ON *.*", ""),
+        (credentials.reader, f"{', '.join(reader)} ON *.*", ""),
+        (credentials.management, "USAGE ON *.*", ""),
         (credentials.replication, "REPLICATION SLAVE ON *.*", ""),
         (credentials.app, "SELECT, INSERT, UPDATE, DELETE ON app.*", ""),
     )
@@ -91,13 +92,7 @@ def account_statements(flavor: Flavor, version: tuple[int, int, int], credential
             f"GRANT {rights} TO '{account.user}'@'%'{suffix}",
         )
     )
-    return (*_TABLES, *accounts)
-
-
-def rebuild_grants(credentials: Credentials) -> tuple[str, ...]:
-    """Return the documented grants with which recovery's account clones MySQL servers and installs the plugin."""
-    privileges = required_privileges([Task.CLONE, Task.INSTALL_PLUGINS], Dialect(Flavor.MYSQL, (8, 4, 0)))
-    return grant_statements(privileges, f"{credentials.management.user}@%")
+    return (*_TABLES, *accounts, *grant_statements(management, f"{credentials.management.user}@%"))
 
 
 def statements_of(script: str) -> list[str]:

@@ -8,6 +8,8 @@ from typing import Final, overload
 
 _FIRST_PAUSE_S: Final = 0.002
 _MAX_PAUSE_S: Final = 0.05
+_MAX_REST_S: Final = 0.5
+"""After a slow question, such as a command, the pause is as long as the question, up to this: servers need the CPU."""
 
 
 @overload
@@ -51,6 +53,7 @@ async def eventually[T](
     seen = "no answer at all"
     cause: BaseException | None = None
     while True:
+        asked_s = time.monotonic()
         try:
             answer = await _ask(condition, max(deadline - time.monotonic(), _FIRST_PAUSE_S))
         except _Unanswered:
@@ -63,7 +66,8 @@ async def eventually[T](
             seen, cause = repr(answer), None
         if time.monotonic() + pause > deadline:
             break
-        await asyncio.sleep(pause)
+        rest_s = min(time.monotonic() - asked_s, _MAX_REST_S, (deadline - time.monotonic()) / 2)
+        await asyncio.sleep(max(pause, rest_s))
         pause = min(pause * 1.5, _MAX_PAUSE_S)
     text = str(message() if callable(message) else message) or "the condition"
     raise AssertionError(f"{text}: not within {within} s; last seen: {seen}") from cause

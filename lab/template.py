@@ -14,7 +14,7 @@ from lab.options import user_options
 from lab.packages import Progress
 from services.shared.topology.server import Flavor
 
-_SCHEMA: Final = 14
+_SCHEMA: Final = 15
 """Raise it when accounts, tables or file sizes of the template change."""
 
 _TIMEOUT_S: Final = 120

@@ -138,7 +138,14 @@ def _become(request: dict[str, Any], files: list[int]) -> None:
     if internal := _take_internal(module):
         sys.exit(importlib.import_module(f"{module}.__main__").main(internal))
     sys.modules.pop(f"{module}.__main__", None)  # It is executed again; its imports are kept.
-    runpy.run_module(module, run_name="__main__", alter_sys=True)
+    try:
+        runpy.run_module(module, run_name="__main__", alter_sys=True)
+    except SystemExit as end:
+        if module != "services.ctl" or not isinstance(end.code, int):
+            raise
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(end.code)  # Freeing the modules would copy every page that a fork shares, which doubles its time.
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ from lab import Fleet, LabInstance
 from lab.clock import WallClock
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
+from lab.nodes.outcome import await_protection
 from lab.nodes.suite import Suite
 
 
@@ -88,7 +89,8 @@ def suite_of(
     )
 
 
-async def named_shop(suite: Suite, fleet: Fleet) -> Operator:
+async def named_shop(suite: Suite, fleet: Fleet, *, is_protected: bool = True) -> Operator:
+    """Name the cluster of the server `p`. Wait for the default durability, unless the test prevents it."""
     operator = Operator(suite, fleet)
     await fleet["p"].execute("CREATE DATABASE shop")
     await fleet.caught_up()
@@ -101,6 +103,8 @@ async def named_shop(suite: Suite, fleet: Fleet) -> Operator:
         return min([int(await server.status("Uptime")) for server in fleet]) >= 2
 
     await eventually(has_distinct_start_times, within=10)
+    if is_protected and suite.protects:
+        await await_protection(suite)
     return operator
 
 

@@ -162,19 +162,42 @@ async def is_strict_in_force(node: SuiteNode) -> bool:
     return any(state.strict for state in listed.durability_states)
 
 
-async def await_protection(suite: Suite) -> None:
-    """Wait until the leader has read the only primary under strict durability, and no reconciliation is running."""
+async def await_protection(suite: Suite, *primaries: LabInstance) -> None:
+    """Wait until the leader has read these primaries, or all, under strict durability, and no recovery is running."""
 
     async def is_protected() -> bool:
         leader = await suite.leader()
-        (published,) = (await leader.primaries()).values()
-        semi_sync = (await leader.instances())[published.endpoint].semi_sync
-        waits = semi_sync.source_enabled and semi_sync.timeout.ToTimedelta() >= NO_FALLBACK
-        is_at_rest = all(recovery.HasField("end_time") for recovery in await leader.recoveries())
-        return waits and is_at_rest and await is_strict_in_force(leader)
+        published = [primary.endpoint for primary in primaries] or await leader.primaries()
+        servers = await leader.instances()
+        listed = await leader.registry.ListDurabilityStates(registry_pb2.ListDurabilityStatesRequest(), timeout=5)
+        stories = [cluster.story for cluster in (await leader.health()).clusters]
+        assert published, stories
+        assert {state.primary for state in listed.durability_states if state.strict} >= set(published), stories
+        for semi_sync in (servers[endpoint].semi_sync for endpoint in published):
+            assert semi_sync.source_enabled, stories
+            assert semi_sync.timeout.ToTimedelta() >= NO_FALLBACK, stories
+        return all(recovery.HasField("end_time") for recovery in await leader.recoveries())
 
-    await eventually(is_protected, within=90, retry_on=grpc.aio.AioRpcError, message=suite.logs)
+    await eventually(is_protected, within=90, retry_on=grpc.aio.AioRpcError, message="protection")
     await suite.caught_up()
+
+
+async def protect(suite: Suite, fleet: Fleet, *, primary: LabInstance | None = None, within: float = 60.0) -> None:
+    """Wait until the nodes know a fleet, and the default durability is in force."""
+    await suite.settled(fleet, primary=primary, within=within)
+    await await_protection(suite, primary or fleet.primary)
+
+
+async def await_proof(suite: Suite) -> None:
+    """Wait until a failover of the only cluster would provably lose nothing, as it does again after a repair."""
+
+    async def is_proven() -> bool:
+        (cluster,) = (await (await suite.leader()).health()).clusters
+        assert cluster.rehearsal.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE, cluster.story
+        return not cluster.HasField("degrade_time")
+
+    await suite.caught_up()
+    await eventually(is_proven, within=60, retry_on=grpc.aio.AioRpcError, message="a proof")
 
 
 def counts_as_healthy(cluster: health_pb2.ClusterHealth) -> bool:

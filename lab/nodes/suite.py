@@ -243,6 +243,11 @@ class SuiteNode:
         answer = await self.recovery.ListRecoveries(request, **self._waiting_for(Service.RECOVERY))
         return list(answer.recoveries)
 
+    async def repairs(self) -> list[recovery_pb2.Recovery]:
+        """Return its recoveries, newest first, without those that only keep the durability."""
+        routine = (recovery_pb2.RECOVERY_KIND_RECONCILE, recovery_pb2.RECOVERY_KIND_DEGRADE)
+        return [recovery for recovery in await self.recoveries() if recovery.kind not in routine]
+
     async def primaries(self) -> dict[str, primary_pb2.Primary]:
         """Return its copy of the directory, by `host:port` of the primary."""
         request = primary_pb2.ListPrimariesRequest()
@@ -330,7 +335,7 @@ class Suite:
             linked: Put a proxy between each two members of the Raft group, for `isolate`.
             seeds: Servers to discover from the start.
             policy: `act` or `observe`.
-            asynchronous: Decline the default durability, with the loss rule `availability-first` for the fleet.
+            asynchronous: Decline the default durability, with the loss rule `availability-first`. A test says why.
             records_starts: `settled` and `caught_up` record that MariaDB primaries start read-only; see `starts.py`.
             settings: Further settings of every service, with their full names.
             settings_for: More of them for single nodes, by their number.
@@ -385,6 +390,11 @@ class Suite:
     def node(self, number: int) -> SuiteNode:
         """Return a node, 1-based."""
         return self.nodes[number - 1]
+
+    @property
+    def protects(self) -> bool:
+        """Whether it starts with the default durability, and may apply it."""
+        return self._options.policy == "act" and not self._asynchronous
 
     @property
     def running(self) -> tuple[SuiteNode, ...]:

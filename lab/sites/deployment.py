@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Final
 
 from lab import Account, Flavor, parse_topology
-from lab.accounts import rebuild_grants
 from lab.directory import RunDirectory, sweep
 from lab.distribution import find_distribution
 from lab.errors import MissingPrerequisite
@@ -250,10 +249,7 @@ class Sites:
         return neighbor
 
     async def _prepare_accounts(self, server: Server) -> None:
-        if not server.mariadb:
-            await server.sql(
-                "SET GLOBAL read_only = OFF", "SET SESSION sql_log_bin = 0", *rebuild_grants(self.credentials)
-            )
+        """Change the accounts of a new server. Here, it keeps those of the lab."""
 
     def _add_workstation(self) -> Host:
         return self.network.add_host(_WORKSTATION)

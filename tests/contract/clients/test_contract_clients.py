@@ -15,7 +15,6 @@ from primacy.recovery.v1.replica_pb2 import GetReplicasRequest
 from primacy.recovery.v1.replica_pb2_grpc import ReplicaServiceStub
 
 from lab import Flavor
-from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority
 from lab.nodes.outcome import assert_failed_over, ended_recovery, is_strict_in_force
@@ -100,8 +99,6 @@ async def test_failover_and_a_start_without_nodes_that_has_missed_it(lab, librar
 async def test_replaced_primary_acknowledges_no_write_while_its_successor_is_silent(lab, libraries, tmp_path, flavor):
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
     old = fleet.primary
-    if flavor is Flavor.MYSQL:
-        await old.execute(*rebuild_grants(fleet.credentials))
 
     async def counts(name, number):
         rows = await old.query("SHOW GLOBAL STATUS LIKE %s", (f"Rpl_semi_sync_%_{name}",))

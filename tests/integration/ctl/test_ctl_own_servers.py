@@ -18,7 +18,6 @@ from lab.haproxy import HaProxy, RoutedWriter
 from lab.nodes.command_line import primacy
 from lab.nodes.suite import free_base_port
 from lab.ports import ports_in_a_row
-from services.shared.mysql.privileges import Task
 
 _PAGE = Path(__file__).parents[3] / "docs/how-to/try-it.md"
 
@@ -41,7 +40,6 @@ async def running(arguments: Sequence[str], data: Path, base_port: int) -> Async
 async def test_trial_begins_read_only_and_ends_with_a_routed_switchover(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("db1 -> db2 db3")
     await fleet["db2"].execute("SET GLOBAL sync_binlog = 0")
-    await fleet.permit(Task.INSTALL_PLUGINS)  # The documented account has it.
     base_port, port = free_base_port(1), ports_in_a_row(3)
     page = _PAGE.read_text(encoding="utf-8").replace("\\\n", "").replace(":6446", f":{port}")
     for name, account in (("password", fleet.credentials.reader), ("recovery_password", fleet.credentials.management)):

@@ -29,7 +29,6 @@ from lab.nodes.command_line import primacy
 from lab.ports import ports_in_a_row
 from services.ctl.failure import Exit
 from services.ctl.views.haproxy import SCRIPT, script
-from services.shared.mysql.privileges import Task
 from services.shared.runtime.config.nodes import Service
 from tests.install.page import text_of
 from tests.support.hosts import Host, Hosts, hosts_in
@@ -136,7 +135,6 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
 
 @contextlib.asynccontextmanager
 async def installed(fleet: Fleet, hosts: Hosts, *names: str) -> AsyncIterator[tuple[Operator, Application]]:
-    await fleet.permit(Task.INSTALL_PLUGINS)  # The documented account has it.
     first, *others = nodes = [hosts.new(name) for name in names]
     first.configure('mysql = { replication_user = "repl", replication_password_file = "replication_password" }\n')
     accounts = fleet.credentials.management, fleet.credentials.reader, fleet.credentials.replication

@@ -10,7 +10,6 @@ from lab.eventually import eventually
 from lab.replication import has_received_all
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.step import RecoveryState
-from services.shared.mysql.privileges import Task
 from services.shared.topology.findings import FindingKind
 from tests.support.recovery.lab_node import LabNode
 from tests.support.recovery.lab_world import LabWorld, is_writable, key_of
@@ -22,7 +21,6 @@ async def test_failover_succeeds_once_the_backup_has_ended_that_kept_the_only_re
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r")
         p, r = fleet
-        await fleet.permit(Task.CLONE)  # The backup runs as recovery's account, whose sessions are not killed.
         await fleet.caught_up()
         node_state = await LabWorld.of(fleet)
         node = LabNode(node_state, apply_timeout=timedelta(seconds=1))

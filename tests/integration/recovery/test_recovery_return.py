@@ -14,7 +14,6 @@ from lab.nodes.outcome import source_of
 from lab.replication import has_unapplied
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.shared.mysql.privileges import Task
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import Flavor, SemiSync
 from tests.support.recovery.lab_world import LabWorld, key_of, new_recovery, snapshot_of, told
@@ -99,7 +98,6 @@ async def test_former_primary_rejoins_only_if_its_data_fits_and_is_rebuilt_other
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2", semi_sync=True, options=COPIES)
         p, r1, r2 = fleet
-        await fleet.permit(Task.CLONE)
         await fleet.caught_up()
         node_state = await LabWorld.of(fleet)
         try:

@@ -16,7 +16,6 @@ from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTra
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.procedures.engine.machine import RecoveryMachine
-from services.shared.mysql.privileges import Task
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows
 
@@ -28,7 +27,6 @@ CLONES = ("--plugin-load-add=mysql_clone.so",)
 async def test_applier_and_copy_that_are_waited_for_are_given_up_at_once() -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1", options=CLONES)
-        await fleet.permit(Task.CLONE)
         await fleet.caught_up()
         node_state = await LabWorld.of(fleet)
         try:
@@ -137,7 +135,6 @@ async def cancelled_while_it_copies(node_state: LabWorld, fleet: Fleet) -> None:
 @pytest.mark.timeout(240)
 async def test_clone_that_has_completed_before_its_cancellation_is_not_reported_as_lost_data(lab: Lab) -> None:
     p, r1 = fleet = await lab.deploy("p -> r1", options=CLONES)
-    await fleet.permit(Task.CLONE)
     await insert(p, 1)
     await fleet.caught_up()
     world = await LabWorld.of(fleet)

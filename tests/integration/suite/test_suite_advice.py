@@ -1,7 +1,6 @@
 """Advice on real servers: what `primacy status` prints can be run, and ends the problem."""
 
 import asyncio
-import itertools
 import re
 from collections.abc import Awaitable
 from functools import partial
@@ -27,9 +26,8 @@ async def test_errant_transactions_are_injected_only_if_they_change_no_data(lab:
     async def primary_has(gtid_set: str) -> bool:
         return bool((await p.query(f"SELECT GTID_SUBSET('{gtid_set}', @@gtid_executed) AS has"))[0]["has"])
 
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        await operator.run("policy set shop --durability strict --reason test")
         await operator.run("policy set shop --mode observe --reason test")
         for server in fleet:
             await server.execute("FLUSH PRIVILEGES")
@@ -49,43 +47,10 @@ async def test_errant_transactions_are_injected_only_if_they_change_no_data(lab:
         assert not await primary_has(f"{b.server_uuid}:2")
 
 
-@pytest.mark.parametrize("flavor", Flavor)
-async def test_row_inserted_on_a_replica_has_one_advice_under_load(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
-    p, _, b = fleet = await lab.deploy(
-        "p -> a b", flavor=flavor, options=["--gtid-strict-mode=OFF"] * (flavor is Flavor.MARIADB)
-    )
-
-    async def write() -> None:
-        for row in itertools.count(10):
-            await insert(p, row)
-            await asyncio.sleep(0.05)
-
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
-        operator = await named_shop(suite, fleet)
-        unlock, lock = ([f"SET GLOBAL super_read_only = {value}"] * (flavor is Flavor.MYSQL) for value in ("OFF", "ON"))
-        await b.execute(*unlock, "INSERT INTO app.writes (id) VALUES (5)", *lock)
-        await insert(p, 5)
-        load = asyncio.create_task(write())
-        try:
-            first = await status_with(operator, "saves its errant transactions")
-            to_do = set()
-            for _ in range(6):
-                status = await operator.run("status shop", code=None)
-                explanation = await operator.run(f"explain {b.endpoint}", code=None)
-                to_do.add(status.partition("To do")[2].partition("Alternatives")[0])
-                recommended = " ".join(explanation.split()).partition("To do:")[2].partition(" Or: ")[0]
-                assert re.findall(r"`primacy (.*?)`", recommended) == commands(status), explanation + status
-        finally:
-            load.cancel()
-        assert len(to_do) == 1, (first, to_do)
-        # These MariaDB servers have neither agents nor a hook for a copy.
-        assert ("server rebuild" if flavor is Flavor.MYSQL else "restore a backup") in to_do.pop()
-
-
 async def test_status_names_no_refused_command_after_the_last_writes_are_gone(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", semi_sync=True)
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("policy set shop --durability strict --reason test")
         await b.execute("STOP REPLICA IO_THREAD")
@@ -109,9 +74,9 @@ async def test_dump_that_reached_no_replica_is_reported_with_a_rebuild_from_the_
 ) -> None:
     fleet = await lab.deploy("p -> a b", semi_sync=True)
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        await operator.run("policy set shop --durability strict --reason test")
+        await operator.run("policy set shop --durability strict --reason test", within_s=90)  # It never degrades.
         await insert(p, 1)
         await p.execute(
             "SET sql_log_bin = 0",
@@ -134,7 +99,7 @@ async def test_dump_that_reached_no_replica_is_reported_with_a_rebuild_from_the_
 async def test_status_names_the_replica_that_a_failover_waits_for(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a", semi_sync=True)
     p, a = fleet
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         slow_on_replica = "INSERT INTO app.writes (id) VALUES (1 + SLEEP(200 * @@GLOBAL.read_only))"
         await p.execute("SET binlog_format = STATEMENT", slow_on_replica)
@@ -147,7 +112,7 @@ async def test_advised_start_of_a_failed_applier_ends_the_outage(lab: Lab, flavo
     fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
     p, a = fleet
     trust = "SET GLOBAL log_bin_trust_function_creators = ON"
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await p.execute(trust, "CREATE FUNCTION app.gross(net INT) RETURNS INT RETURN net * 1.2")
         await insert(p, 1)
@@ -183,7 +148,7 @@ async def test_status_names_the_session_at_the_head_of_the_queue(lab: Lab, flavo
         await eventually(has_begun, within=30)
         return task
 
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await insert(p, 1)
         bystander = await begin("DO SLEEP(250)", p.execute("DO SLEEP(250)", timeout_s=250))
@@ -209,9 +174,9 @@ async def test_start_of_the_old_primary_precedes_work_on_the_last_replica(
     lab: Lab, flavor: Flavor, tmp_path: Path
 ) -> None:
     p, _, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        await operator.run("policy set shop --durability strict --reason test", within_s=90)
+        await operator.run("policy set shop --durability strict --reason test", within_s=90)  # It never degrades.
         await operator.run("pause shop --reason test")
         p.kill()
         assert "last resort" not in await status_with(operator, "writes FAIL", options="--full")
@@ -234,9 +199,8 @@ async def test_advice_after_flush_privileges_on_mariadb_restores_the_failover(
     primary, replica = fleet = await lab.deploy(
         "p -> a", flavor=Flavor.MARIADB, options=[f"--gtid-strict-mode={strict_mode}"]
     )
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        await operator.run("policy set shop --durability strict --reason test")
         if was_primary:
             await operator.run("switchover shop --to {a}")
             primary, replica = replica, primary

@@ -12,6 +12,7 @@ from lab import Flavor, Lab
 from lab.eventually import eventually
 from lab.nodes.forked import REPOSITORY
 from lab.nodes.operator import is_read_only
+from lab.nodes.outcome import await_protection
 from lab.nodes.suite import Suite
 from services.shared.group_version import MAX_GROUP_VERSION
 from tests.support.name_server import Response
@@ -54,16 +55,15 @@ async def move_alias(servers: NamedServers, name: str) -> None:
 
 
 async def assert_nothing_happened(suite: Suite, servers: NamedServers) -> None:
-    assert not await suite.node(1).recoveries(), suite.logs()
+    assert not await suite.node(1).repairs(), suite.logs()
     assert [await is_read_only(server) for server in servers.fleet] == [False, True, True]
 
 
 async def install_with_seeds(servers: NamedServers) -> None:
     servers.set_name("shop-primary", servers.addresses["p"])
     await servers.replicate_from("shop-primary")
-    async with Suite(
-        servers.fleet, servers.directory, seeds=(P, R1, R2), settings=SETTINGS, asynchronous=True
-    ) as suite:
+    async with Suite(servers.fleet, servers.directory, seeds=(P, R1, R2), settings=SETTINGS) as suite:
+        await await_protection(suite)
         before = await agreed(suite, P, p=ALIAS)
         await move_alias(servers, "r1")
         assert await agreed(suite, P, r1=ALIAS) == before
@@ -79,9 +79,8 @@ async def lose_main_endpoint(servers: NamedServers) -> None:
     former_address = servers.addresses["p"]
     servers.set_name("shop-primary", former_address)
     await servers.replicate_from("shop-primary")
-    async with Suite(
-        servers.fleet, servers.directory, seeds=(P, R1, R2), settings=SETTINGS, asynchronous=True
-    ) as suite:
+    async with Suite(servers.fleet, servers.directory, seeds=(P, R1, R2), settings=SETTINGS) as suite:
+        await await_protection(suite)
         before = await agreed(suite, P, p=ALIAS)
         await servers.place(p="10.9.0.21")
         servers.set_name("db-p", former_address)
@@ -101,6 +100,7 @@ async def upgrade_under_alias(servers: NamedServers, checkout: str) -> None:
     servers.set_name("db-p", "")
     servers.dns.faults["db-p"] = Response.NXDOMAIN
     seeds = P, R1, R2
+    # Not the default: that release has none.
     async with Suite(
         servers.fleet, servers.directory, seeds=seeds, settings=SETTINGS, checkout=Path(checkout), asynchronous=True
     ) as suite:

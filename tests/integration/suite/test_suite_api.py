@@ -23,6 +23,7 @@ from primacy.topology.v1.topology_pb2 import Cluster
 from lab import Fleet, Lab
 from lab.eventually import eventually
 from lab.nodes.operator import Operator
+from lab.nodes.outcome import protect
 from lab.nodes.suite import Suite, SuiteNode
 from services.gateway import rpc
 from services.gateway.rpc import public_methods
@@ -68,8 +69,8 @@ async def await_verdict(node: SuiteNode, *verdicts: int) -> None:
 async def shop(directory: Path, nodes: int = 1) -> AsyncIterator[tuple[Fleet, Suite]]:
     async with Lab() as lab:
         fleet = await lab.deploy("db1 -> db2")
-        async with Suite(fleet, directory, nodes=nodes, asynchronous=True) as suite:
-            await suite.settled(fleet)
+        async with Suite(fleet, directory, nodes=nodes) as suite:
+            await protect(suite, fleet)
             await call(suite.node(1), "SetClusterName", cluster=fleet.primary.endpoint, alias="shop")
             await suite.caught_up()
             yield fleet, suite

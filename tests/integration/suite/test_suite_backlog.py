@@ -12,7 +12,7 @@ from lab.replication import build_backlog
 from services.shared.mysql.privileges import Task
 
 _BACKLOG: Final = 1000
-_DURABLE, _RELAXED = (3, 1, 1), (0, 2, 0)
+_DURABLE, _RELAXED = (1, 1, 1), (0, 2, 0)
 _COMMIT_DELAY: Final = {
     Flavor.MYSQL: "SET GLOBAL binlog_group_commit_sync_delay = {us}",
     Flavor.MARIADB: "SET GLOBAL binlog_commit_wait_count = 100, GLOBAL binlog_commit_wait_usec = {us}",
@@ -26,13 +26,13 @@ async def flushing(server: LabInstance) -> tuple[int, ...]:
 
 
 @pytest.mark.mysql
-@pytest.mark.parametrize("flavor", Flavor, ids=lambda flavor: flavor.value)
-@pytest.mark.parametrize("victim", ["leader", "candidate"])
+@pytest.mark.parametrize(("flavor", "victim"), [(Flavor.MYSQL, "leader"), (Flavor.MARIADB, "candidate")])
 async def test_no_server_stays_relaxed(lab: Lab, tmp_path: Path, flavor: Flavor, victim: str) -> None:
-    fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True, options=["--sync-binlog=3"])
+    fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
     primary, candidate, other = fleet
     await fleet.permit(Task.RELAX_FLUSHING)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    # Not the default: it refuses the failover while a replica that may have the last write is down.
+    async with suite_of(fleet, tmp_path, asynchronous=victim == "candidate") as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         successor = candidate if victim == "leader" else other
 

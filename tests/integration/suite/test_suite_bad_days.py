@@ -18,7 +18,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import ended_recovery, recovery_of, writable
+from lab.nodes.outcome import await_protection, ended_recovery, recovery_of, writable
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import fail_receiver, has_unapplied, hold_rows
 from services.shared.runtime.config.nodes import Service
@@ -33,7 +33,7 @@ async def test_leader_paused_or_cut_off_in_the_middle_changes_nothing_more_and_t
 ) -> None:
     fleet = await lab.deploy("p -> a b; q -> c d")
     seeds = [fleet["p"].endpoint, fleet["q"].endpoint]
-    async with Suite(fleet, tmp_path, linked=True, seeds=seeds, asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, linked=True, seeds=seeds) as suite:
         await knows(suite, fleet, fleet["p"], fleet["q"])
         await leader_is_paused_in_the_middle(suite, fleet)
         await leader_loses_its_quorum_in_the_middle(suite, fleet)
@@ -53,6 +53,7 @@ async def knows(suite: Suite, fleet: Fleet, *primaries: LabInstance) -> None:
         return True
 
     await eventually(all_do, within=60, retry_on=(grpc.aio.AioRpcError, AssertionError, KeyError), message=suite.logs)
+    await await_protection(suite)
 
 
 async def stuck(
@@ -134,12 +135,15 @@ async def leader_is_paused_in_the_middle(suite: Suite, fleet: Fleet) -> None:
     await eventually(over, within=40, retry_on=grpc.aio.AioRpcError, message=suite.logs)
     await a.execute("SET GLOBAL log_output = 'TABLE'", "SET GLOBAL general_log = ON")
     await asyncio.sleep(max(0.0, 10 - (time.monotonic() - paused)))  # The length of the pause, not a wait.
+    sessions = [session["Id"] for session in await a.query("SHOW PROCESSLIST")]
     process.signal(signal.SIGCONT)
     await assert_one_story(suite, p, a, [b])
     await eventually(lambda: "recovery.stopped" in process.log, within=20, message=suite.logs)
     logged = await a.query("SELECT CONVERT(argument USING utf8mb4) AS sent FROM mysql.general_log")
     sent = [str(each["sent"]) for each in logged]
-    changing = ("STOP", "RESET", "SET GLOBAL read_only", "SET GLOBAL super_read_only", "KILL", "CHANGE")
+    changing = ("STOP", "RESET", "SET GLOBAL read_only", "SET GLOBAL super_read_only", "CHANGE")
+    # It may try to end its own waiting statement, whose session the next leader has closed.
+    assert not [each for each in sent if each.startswith("KILL") and int(each.split()[-1]) in sessions]
     assert not [each for each in sent if each.startswith(changing)], sent
     await a.execute("SET GLOBAL general_log = OFF")
 

@@ -145,7 +145,7 @@ async def shop_of(
             await replica.execute("START REPLICA")
         for task in tasks:
             await fleet.permit(task)
-        suite = await stack.enter_async_context(suite_of(fleet, directory, asynchronous=True))
+        suite = await stack.enter_async_context(suite_of(fleet, directory))
         shop = Shop(fleet, suite, await named_shop(suite, fleet))
         await fleet["p"].execute(
             "CREATE TABLE shop.batch (id INT PRIMARY KEY, revision INT)", "INSERT INTO shop.batch VALUES (1, 0)"

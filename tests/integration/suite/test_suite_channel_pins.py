@@ -2,7 +2,6 @@
 
 import pytest
 
-from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.operator import named_shop, suite_of
 from lab.nodes.outcome import await_protection
@@ -20,7 +19,6 @@ _TLS_ERROR = 2026
 )
 async def test_channel_does_not_log_in_to_a_source_with_other_keys(lab, tmp_path):
     p, r = fleet = await lab.deploy("p -> r")
-    await p.execute(*rebuild_grants(fleet.credentials))
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await await_protection(suite)

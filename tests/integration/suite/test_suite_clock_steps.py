@@ -10,7 +10,7 @@ from lab import Flavor, Lab
 from lab.clock import WallClock
 from lab.nodes.outcome import is_writable
 from services.shared.runtime.config.nodes import Service
-from tests.support.suite.pair import pair_of, pauses_s
+from tests.support.suite.pair import POLICY, pair_of, pauses_s
 
 pytestmark = [
     pytest.mark.timeout(400),
@@ -26,7 +26,7 @@ ROUNDING = timedelta(milliseconds=5)
 @pytest.mark.parametrize("step_s", [-AN_HOUR_S, AN_HOUR_S], ids=["back", "forward"])
 async def test_pair_degrades_and_fails_over_after_a_step(lab: Lab, tmp_path: Path, flavor: Flavor, step_s: int) -> None:
     clock = WallClock(tmp_path)
-    async with pair_of(lab, tmp_path, flavor, clock=clock) as pair:
+    async with pair_of(lab, tmp_path, flavor, POLICY, clock=clock) as pair:
         (primary, replica), node = pair.fleet, pair.suite.node(1)
 
         async def has_stall() -> bool:

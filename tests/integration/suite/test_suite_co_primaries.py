@@ -22,6 +22,7 @@ pytestmark = pytest.mark.timeout(600)
 )
 @pytest.mark.parametrize("leader_dies", [False, True], ids=["one-node", "leader-dies"])
 async def test_new_primary_keeps_its_channel_from_a_vanished_partner(flavor: Flavor, leader_dies: bool) -> None:
+    # Not the default: a promoted co-primary would lose its channel.
     layout = Layout(
         "pair",
         "p@dc1 -> r1@dc2",

@@ -7,6 +7,7 @@ import pytest
 from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
+from lab.nodes.outcome import protect
 from lab.nodes.suite import Suite
 
 
@@ -15,8 +16,8 @@ from lab.nodes.suite import Suite
 async def test_moves_and_a_switchover_report_their_result(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
     p, r1, r2 = (server.endpoint for server in fleet)
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await protect(suite, fleet)
 
         async def output_of(line: str) -> str:
             async def attempt() -> str:  # A command is refused while an automatic recovery runs.

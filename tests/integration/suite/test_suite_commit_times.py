@@ -68,6 +68,7 @@ async def test_failover_keeps_a_chain_that_is_behind_and_refuses_servers_that_ar
     lab: Lab, tmp_path: Path
 ) -> None:
     p, new, ahead, behind, below = fleet = await lab.deploy("p -> new ahead behind(below)", options=_OPTIONS)
+    # Not the default: it protects no cluster without GTIDs.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await _shop_without_gtids(suite, fleet)
         await operator.run("server rule set {ahead} must-not")
@@ -105,6 +106,7 @@ async def test_failover_keeps_a_chain_that_is_behind_and_refuses_servers_that_ar
 
 async def test_replica_moves_anywhere_and_a_former_primary_rejoins(lab: Lab, tmp_path: Path) -> None:
     p, a, c, b = fleet = await lab.deploy("p -> a(c) b", options=_OPTIONS)
+    # Not the default: it protects no cluster without GTIDs.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await _shop_without_gtids(suite, fleet)
         await operator.run("server rule set {a} prefer")

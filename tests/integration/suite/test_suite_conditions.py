@@ -31,6 +31,7 @@ async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor
     misnamed = {"r2": ["--report-host=nowhere.invalid"]}
     fleet = await lab.deploy("p -> r1 r2{delay=3600}", flavor=flavor, semi_sync=True, options_for=misnamed)
     seeds = [fleet["p"].endpoint, DEAD_SEED]
+    # Not the default: this is about semi-sync that an operator has set up.
     async with Suite(
         fleet, tmp_path, nodes=1, seeds=seeds, policy="observe", settings=SETTINGS, asynchronous=True
     ) as suite:

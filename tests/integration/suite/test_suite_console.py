@@ -2,6 +2,7 @@
 
 import re
 import signal
+from datetime import timedelta
 from pathlib import Path
 
 import grpc
@@ -13,7 +14,7 @@ from lab import Lab, LabInstance
 from lab.browser import chromium
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
-from lab.nodes.outcome import source_of, writable
+from lab.nodes.outcome import await_protection, protect, source_of, writable
 from lab.nodes.suite import Suite
 from services.shared.runtime.config.nodes import Service
 from tests.support.console import address_of, begin, close, confirm, finish, open_page, photograph, select
@@ -33,8 +34,8 @@ async def _drag(page: Page, instance: LabInstance, target: LabInstance) -> None:
 
 async def test_console_moves_a_replica_switches_over_and_shows_a_failover(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2 r3", semi_sync=True)
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite, chromium() as browser:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1) as suite, chromium() as browser:
+        await protect(suite, fleet)
         page = await open_page(browser, address_of(suite.node(1)))
         await page.locator(".cluster-row").click()
 
@@ -45,6 +46,7 @@ async def test_console_moves_a_replica_switches_over_and_shows_a_failover(lab: L
         await page.get_by_role("button", name="Switchover").click()
         await finish(page)
         first = await eventually(lambda: _primary(page, fleet.primary), within=10)
+        await await_protection(suite)
         assert await source_of(fleet.primary) == first
 
         killed = next(each for each in fleet if each.endpoint == first)
@@ -59,19 +61,15 @@ async def test_console_discovers_checks_verifies_and_drains_a_cluster(lab: Lab, 
     expect.set_options(timeout=4 * _WITHIN_MS)
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
     await fleet["r1"].execute("SET GLOBAL sync_binlog = 0")
-    async with Suite(fleet, tmp_path, nodes=1, seeds=(), asynchronous=True) as suite, chromium() as browser:
+    async with Suite(fleet, tmp_path, nodes=1, seeds=()) as suite, chromium() as browser:
         node, page = suite.node(1).node, await browser.new_page()
 
-        async def set_strict() -> bool:
-            policy = ("policy", "set", "fleet", "--durability", "strict", "--reason", "no loss")
-            return (await primacy(*policy, "--nodes", str(node))).code == 0
-
-        await eventually(set_strict, within=90, message=suite.logs)
+        await suite.leader()
         await page.goto(f"http://{node.endpoint(Service.GATEWAY)}/")
         await page.get_by_role("button", name="Discover …").click()
         await page.get_by_label("Any of its servers").fill(fleet.primary.endpoint)
         await finish(page, reason="", note="Found 3 servers")
-        await suite.settled(fleet)
+        await protect(suite, fleet)
         await page.locator(".cluster-row").click()
         await expect(page.locator(".toolbar")).to_contain_text("durability: strict")
 
@@ -117,8 +115,9 @@ async def test_console_discovers_checks_verifies_and_drains_a_cluster(lab: Lab, 
         await page.get_by_role("searchbox").fill("disk_full")
         await expect(page.locator("tbody tr").first).to_contain_text(re.compile("Drain.*DISK_FULL  since `Monday`"))
 
+        await suite.set_policy(block_period=timedelta(minutes=5))
         await page.get_by_role("link", name="Group").click()
-        await expect(page.get_by_label("Policies")).to_contain_text("durability: strict")
+        await expect(page.get_by_label("Policies")).to_contain_text("block period: 5 min")
         await expect(page.get_by_text("No router follows the nodes.")).to_be_visible()
 
 
@@ -126,8 +125,8 @@ async def test_dialog_that_was_opened_before_a_failover_does_not_depose_the_new_
     lab: Lab, tmp_path: Path
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2")
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite, chromium() as browser:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1) as suite, chromium() as browser:
+        await protect(suite, fleet)
         node, page = suite.node(1), await browser.new_page()
         await page.goto(f"http://{node.node.endpoint(Service.GATEWAY)}/")
         await page.locator(".cluster-row").click()
@@ -142,7 +141,7 @@ async def test_dialog_that_was_opened_before_a_failover_does_not_depose_the_new_
         with pytest.raises(grpc.aio.AioRpcError, match="is not the primary of its cluster"):
             await node.recovery.StartFailover(recovery_pb2.StartFailoverRequest(cluster=fleet.primary.endpoint))
         assert [server.endpoint for server in await writable(fleet.replicas)] == [successor]
-        assert len(await node.recoveries()) == 1
+        assert len(await node.repairs()) == 1
 
 
 async def _all_screens_show(verdict: str, suite: Suite, overview: Page, http_status: int = 200) -> None:
@@ -164,6 +163,7 @@ async def test_blocked_failover_is_critical_on_every_screen_and_is_unblocked_on_
 ) -> None:
     expect.set_options(timeout=2 * _WITHIN_MS)
     fleet = await lab.deploy("p -> r1 r2")
+    # Not the default: the cooldown blocks only a failover that may lose writes.
     async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite, chromium() as browser:
         await suite.settled(fleet)
         overview, phone = await browser.new_page(), await browser.new_page(viewport={"width": 375, "height": 600})

@@ -88,7 +88,7 @@ async def test_roles_and_the_sign_in_survive_the_loss_of_a_node(lab: Lab, tmp_pa
 @pytest.mark.mariadb
 async def test_mariadb_cluster_shows_its_router_and_its_agents_through_a_switchover(lab: Lab, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite, chromium() as browser:
+    async with suite_of(fleet, tmp_path) as suite, chromium() as browser:
         await named_shop(suite, fleet)
         async with haproxy_of(suite, fleet) as (proxy, name, _), agent_of(suite, tmp_path / "agent", p, r) as agent:
             page = await open_page(browser, address_of(suite.node(1), "cluster/shop"))
@@ -121,7 +121,7 @@ async def test_failed_cluster_among_fifty_comes_first(lab: Lab, tmp_path: Path) 
     small_clusters = [cluster for cluster in layout(instance_count) if len(cluster) <= 5][:49]
     seeds = (fleet.primary.endpoint, *(f"{cluster[0]}:{PORT}" for cluster in small_clusters))
     with contextlib.closing(ScriptedProcess.start(instance_count, fleet)):
-        suite = Suite(fleet, tmp_path, nodes=1, seeds=seeds, policy="observe", asynchronous=True)
+        suite = Suite(fleet, tmp_path, nodes=1, seeds=seeds, policy="observe")
         async with suite, chromium() as browser:
             page = await open_page(browser, address_of(suite.node(1)))
             await expect(page.get_by_role("table", name="Clusters")).to_have_attribute("aria-rowcount", "51")

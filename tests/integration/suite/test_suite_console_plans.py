@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from lab.nodes.outcome import ended_recovery, fence_of, writable
 from lab.ports import ports_in_a_row
 from lab.replication import execute_unlogged
 from services.gateway.rpc import public_methods
+from services.shared.registry.policy import Durability
 from tests.support.console import address_of, begin, close, confirm, finish, open_page, photograph, select
 from tests.support.recovery.lab_world import insert
 from tests.support.suite.managed import managed, protected
@@ -127,6 +129,7 @@ class _Desk:
 async def test_plans_of_a_protected_cluster_are_the_same_in_the_console_and_on_the_command_line(tmp_path: Path) -> None:
     async with protected("p -> a b", Flavor.MYSQL, tmp_path) as (suite, fleet), chromium() as browser:
         p, a, b = fleet
+        await suite.set_policy(durability=Durability.STRICT, degrade_after=timedelta(seconds=5))  # Plans name these.
         operator = await named_shop(suite, fleet)
         await operator.run("server rule set {a} prefer")
         page = await open_page(browser, address_of(suite.node(1), "cluster/shop"))
@@ -181,6 +184,7 @@ async def test_plans_of_a_protected_cluster_are_the_same_in_the_console_and_on_t
 @pytest.mark.mysql
 async def test_plans_of_changes_are_the_same_in_the_console_and_on_the_command_line(lab: Lab, tmp_path: Path) -> None:
     p, a, c, b = fleet = await lab.deploy("p -> a(c) b", semi_sync=True)
+    # Not the default: it refuses changes of semi-sync by hand.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite, chromium() as browser:
         operator = await named_shop(suite, fleet)
         page = await open_page(browser, address_of(suite.node(1), "cluster/shop"))
@@ -236,6 +240,7 @@ async def test_plans_of_changes_are_the_same_in_the_console_and_on_the_command_l
 @pytest.mark.mysql
 async def test_adoption_and_resumption_give_up_only_what_was_confirmed(lab: Lab, tmp_path: Path) -> None:
     p, a, b = fleet = await lab.deploy("p -> a b")
+    # Not the default: the old primary must acknowledge writes that no replica has.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite, chromium() as browser:
         operator = await named_shop(suite, fleet)
         page = await open_page(browser, address_of(suite.node(1), "cluster/shop"))
@@ -277,7 +282,7 @@ async def test_adoption_and_resumption_give_up_only_what_was_confirmed(lab: Lab,
 @pytest.mark.mysql
 async def test_changed_plan_is_shown_instead_of_run_and_a_failed_start_is_a_failure(lab: Lab, tmp_path: Path) -> None:
     _, a, b = fleet = await lab.deploy("p -> a b")
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite, chromium() as browser:
+    async with suite_of(fleet, tmp_path) as suite, chromium() as browser:
         operator = await named_shop(suite, fleet)
         page = await open_page(browser, address_of(suite.node(1), "cluster/shop"))
         desk = _Desk(page, operator)
@@ -314,7 +319,8 @@ async def test_changed_plan_is_shown_instead_of_run_and_a_failed_start_is_a_fail
 @pytest.mark.mariadb
 async def test_lost_writes_are_stated_from_the_failover_to_the_rebuild(lab: Lab, tmp_path: Path) -> None:
     p, a, b = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
-    async with managed(fleet, tmp_path) as suite, chromium() as browser:
+    # Not the default: the failover must lose writes.
+    async with managed(fleet, tmp_path, asynchronous=True) as suite, chromium() as browser:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await operator.run("server rule set {a} prefer")
         page = await open_page(browser, address_of(node, "cluster/shop"))

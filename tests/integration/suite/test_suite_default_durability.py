@@ -13,13 +13,13 @@ from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Flavor, Fleet, Lab, LabInstance
-from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, suite_of
 from lab.nodes.outcome import is_strict_in_force, is_writable, source_of
 from lab.nodes.suite import Suite
 from lab.replication import position_by_file, replicate
 from lab.writer import Writer
+from services.shared.mysql.privileges import Task
 from services.shared.runtime.config.nodes import Service
 
 pytestmark = pytest.mark.timeout(400)
@@ -68,11 +68,9 @@ class Shop:
         await self.until(lambda: writer.count > count + 20)
 
 
-async def deploy(lab: Lab, topology: str, flavor: Flavor, *options: str, is_granted: bool = True, **details) -> Fleet:
+async def deploy(lab: Lab, topology: str, flavor: Flavor, *options: str, **details) -> Fleet:
     fleet = await lab.deploy(topology, flavor=flavor, options=(*OPTIONS, *options), **details)
     await fleet["p"].execute("SET GLOBAL read_only = OFF")
-    if flavor is Flavor.MYSQL and is_granted:
-        await fleet["p"].execute(*rebuild_grants(fleet.credentials))
     return fleet
 
 
@@ -216,18 +214,19 @@ async def test_delayed_replica_gives_no_protection(lab: Lab, tmp_path: Path) -> 
 
 @pytest.mark.mysql
 async def test_plugins_are_installed_once_the_account_may_do_so(lab: Lab, tmp_path: Path) -> None:
-    fleet = await deploy(lab, "p -> r", Flavor.MYSQL, is_granted=False)
+    fleet = await deploy(lab, "p -> r", Flavor.MYSQL)
+    await fleet["p"].execute("REVOKE INSERT ON mysql.plugin FROM primacy")
     async with shop_of(fleet, tmp_path) as shop:
         status = await shop.status_with("not protected yet, because primacy's recovery account lacks")
         assert "GRANT INSERT ON mysql.plugin" in status
         assert not await shop.suite.node(1).recoveries()
-        await fleet["p"].execute(*rebuild_grants(fleet.credentials))
+        await fleet.permit(Task.INSTALL_PLUGINS)
         await shop.until(shop.is_protected)
 
 
 @pytest.mark.mysql
 async def test_single_server_is_healthy_and_unchanged(lab: Lab, tmp_path: Path) -> None:
-    fleet = await deploy(lab, "p", Flavor.MYSQL, is_granted=False)
+    fleet = await deploy(lab, "p", Flavor.MYSQL)
     async with suite_of(fleet, tmp_path) as suite:
         shop = Shop(fleet, suite, Operator(suite, fleet))
 

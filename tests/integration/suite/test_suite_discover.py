@@ -37,6 +37,7 @@ async def test_topology_that_a_follower_was_told_of_is_recovered_beside_hostile_
             reading_replicas(fleet.primary, fleet["r1"], 10) as reading,  # The primary confirms these.
         ):
             invented.facts = dict.fromkeys(("executed", "Retrieved_Gtid_Set", "Executed_Gtid_Set"), more)
+            # Not the default: false replicas could acknowledge commits, so it would refuse the failover.
             async with Suite(fleet, tmp_path, nodes=3, seeds=(), asynchronous=True) as suite:
                 # Admitted replicas that claim more transactions and then fall silent are waited for.
                 await suite.set_policy(replica_wait=timedelta(seconds=1))

@@ -52,9 +52,7 @@ async def test_store_in_mysql_keeps_what_write_probes_and_the_registry_went_alon
         "GRANT INSERT, DELETE ON app.probe TO 'primacy_reader'@'%'",
     )
     seeds = [fleet["p"].endpoint]
-    async with Suite(
-        fleet, tmp_path, nodes=1, policy="observe", seeds=seeds, settings=settings(fleet), asynchronous=True
-    ) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, policy="observe", seeds=seeds, settings=settings(fleet)) as suite:
         node = suite.node(1)
         await writes_are_probed(node, fleet, suite)
         await what_is_agreed_on_shows_and_ends(node, fleet, suite)

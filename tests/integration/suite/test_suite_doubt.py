@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 @pytest.mark.mariadb
 async def test_primary_is_reopened_after_a_switchover_that_could_not_roll_back(lab: Lab, tmp_path: Path) -> None:
     p, a, _ = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, account = await named_shop(suite, fleet), fleet.credentials.app
         await suite.set_policy(client_drain_timeout=timedelta(seconds=5), failure_timeout=timedelta(seconds=60))
         with p.connect(account=account) as idle, p.connect(account=account) as busy:
@@ -60,6 +60,7 @@ async def test_primary_is_reopened_after_a_switchover_that_could_not_roll_back(l
 
 async def test_switchover_by_sql_without_gtids_needs_consent(lab: Lab, tmp_path: Path) -> None:
     p, a = fleet = await lab.deploy("p -> a")
+    # Not the default: it protects no cluster without GTIDs.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await switch_gtid_off(p, a)
@@ -93,7 +94,7 @@ async def test_switchover_by_sql_without_gtids_needs_consent(lab: Lab, tmp_path:
 
 async def test_adoption_of_the_primary_stops_its_rival_even_during_a_pause(lab: Lab, tmp_path: Path) -> None:
     _, a, _ = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("pause shop --reason test")
         await promote_by_hand(a)

@@ -30,6 +30,7 @@ async def test_primary_that_reuses_gtids_is_diverged_with_the_replica_that_has_f
     for number in (1, 2, 3):
         await insert(p, number)
     await fleet.caught_up()
+    # Not the default: it would fence the primary, and leave the choice to an operator.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await operator.run("server rule set {b} prefer")
@@ -68,13 +69,12 @@ async def test_replica_that_has_skipped_a_transaction_is_not_promoted(
 ) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
 
         async def finds(kind: int) -> bool:
             return any((finding.kind, finding.instance) == (kind, a.endpoint) for finding in await node.findings())
 
-        await operator.run("policy set shop --durability strict --reason test")
         await operator.run("server rule set {a} prefer")
         unlock = ["SET GLOBAL super_read_only = OFF"] if flavor is Flavor.MYSQL else []
         await a.execute(*unlock, "SET sql_log_bin = 0", "INSERT INTO app.writes (id) VALUES (5)", "SET sql_log_bin = 1")
@@ -99,7 +99,7 @@ async def test_replica_that_has_skipped_a_transaction_is_not_promoted(
 @pytest.mark.parametrize("durability", ["semi-sync", "strict"])
 async def test_skip_completes_while_the_failover_is_refused(lab: Lab, tmp_path: Path, durability: str) -> None:
     p, a = fleet = await lab.deploy("p -> a", semi_sync=True)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run(f"policy set shop --durability {durability} --reason test")
         await a.execute(

@@ -12,7 +12,6 @@ from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.outcome import is_writable, recovery_of
 from lab.replication import check_privileges
-from services.shared.mysql.privileges import Task
 from tests.support.lab_servers import set_heartbeat
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite.semi_sync_cluster import Cluster, semi_sync
@@ -31,8 +30,6 @@ async def heartbeat_s(replica: LabInstance) -> float:
 async def test_strict_durability_is_established_kept_and_lowered(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p@dc1 -> near@dc1 far@dc2", flavor=flavor)
     p, near, far, cluster = fleet["p"], fleet["near"], fleet["far"], Cluster(fleet, tmp_path)
-    if flavor is Flavor.MYSQL:
-        await fleet.permit(Task.INSTALL_PLUGINS)
     await set_heartbeat(far, 30)
     async with cluster.suite as suite:
         await cluster.settle()
@@ -126,8 +123,6 @@ async def test_backup_on_the_last_replica_does_not_keep_the_new_primary_from_com
 ) -> None:
     fleet = await lab.deploy("p@dc1 -> free@dc2 locked@dc3", flavor=flavor)
     (p, free, locked), cluster = fleet, Cluster(fleet, tmp_path)
-    if flavor is Flavor.MYSQL:
-        await fleet.permit(Task.INSTALL_PLUGINS)
     async with cluster.suite as suite:
         await cluster.settle()
         assert (await cluster.set("strict")).code == 0
@@ -146,6 +141,7 @@ async def test_backup_on_the_last_replica_does_not_keep_the_new_primary_from_com
 
 async def test_missing_privilege_for_the_plugins_is_named_and_so_is_the_cluster(lab: Lab, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p@dc1 -> r@dc1")
+    await p.execute("REVOKE INSERT ON mysql.plugin FROM primacy")
     cluster = Cluster(fleet, tmp_path)
     async with cluster.suite as suite:
         await cluster.settle()

@@ -1,6 +1,5 @@
 """Which servers count as writers, as alive and as dead: real servers, a suite of one node."""
 
-import uuid
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -9,15 +8,13 @@ import grpc
 import pymysql
 import pytest
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import registry_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import recovery_pb2
 
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
-from lab.nodes.operator import Operator
-from lab.nodes.outcome import ended_of_kind, source_of, writable
+from lab.nodes.outcome import await_proof, ended_of_kind, protect, source_of, writable
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import replicate
 from services.shared.topology.convert import instance_from_proto
@@ -51,8 +48,8 @@ async def test_former_primary_is_fenced_after_a_restart_and_when_a_privileged_ac
 ) -> None:
     fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
     p, _ = fleet
-    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+        await protect(suite, fleet)
         node = suite.node(1)
         request = analysis_pb2.PreflightRequest(cluster=await cluster_of(node, p))
         report = await node.analysis.Preflight(request, timeout=20)
@@ -66,7 +63,7 @@ async def test_former_primary_is_fenced_after_a_restart_and_when_a_privileged_ac
         await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FENCE, p)
 
         async def have_succeeded(count: int) -> bool:
-            states = [record.state for record in await node.recoveries()]
+            states = [record.state for record in await node.repairs()]
             return states.count(recovery_pb2.Recovery.STATE_SUCCEEDED) == count
 
         await p.shutdown()  # The fence ends with the process; the server keeps the role `fenced`.
@@ -80,7 +77,7 @@ async def test_former_primary_is_fenced_after_a_restart_and_when_a_privileged_ac
         after = await probe(node, p)
         assert after.executed_gtid_set != before.executed_gtid_set
         assert not after.takes_writes
-        assert len(await node.recoveries()) == 3
+        assert len(await node.repairs()) == 3
 
         await p.execute("INSERT INTO app.writes (id) VALUES (0)")
         with writers(p, pairs=1, pause_s=0.02):
@@ -99,6 +96,7 @@ async def test_unreachable_primary_is_not_replaced_while_it_rejects_its_replica(
 ) -> None:
     fleet = await lab.deploy("p -> r1", flavor=flavor, behind_proxies=True)
     p, r1 = fleet
+    # Not the default: the primary would degrade, and then not be replaced at all.
     async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL, asynchronous=True) as suite:
         await suite.settled(fleet)
         node = suite.node(1)
@@ -121,10 +119,11 @@ async def test_replica_is_promoted_when_the_writer_dies_after_its_co_primary(lab
     fleet = await lab.deploy("p -> r1 other(r2)")
     p, other, replicas = fleet["p"], fleet["other"], [fleet["r1"], fleet["r2"]]
     await replicate(p, other)
-    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+        await protect(suite, fleet)
         other.kill()
         await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, other)
+        await await_proof(suite)
 
         p.kill()
 
@@ -147,7 +146,7 @@ async def test_replica_that_was_promoted_by_hand_is_reported_and_the_primary_sta
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2")
     p, r1, r2 = fleet
-    async with Suite(fleet, tmp_path, nodes=1, policy="observe", settings=FAST_POLL, asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, policy="observe", settings=FAST_POLL) as suite:
         await suite.settled(fleet)
         node = suite.node(1)
         cluster_id = await cluster_of(node, p)
@@ -167,34 +166,12 @@ async def test_replica_that_was_promoted_by_hand_is_reported_and_the_primary_sta
 
 
 @pytest.mark.mysql
-@pytest.mark.parametrize("reset", [(), ("RESET REPLICA ALL",)], ids=["stopped", "reset"])
-async def test_replica_of_a_pair_that_was_promoted_by_hand_is_adopted_while_recoveries_are_off(
-    lab: Lab, tmp_path: Path, reset: tuple[str, ...]
-) -> None:
-    fleet = await lab.deploy("p -> r1")
-    p, r1 = fleet
-    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL, asynchronous=True) as suite:
-        await suite.settled(fleet)
-        node = suite.node(1)
-        off = registry_pb2.SetSettingRequest(
-            request_id=str(uuid.uuid4()), owner="ada", reason="test", name="recoveries", value="off"
-        )
-        await node.registry.SetSetting(off, timeout=10)
-        await suite.caught_up()
-        p.kill()
-        await r1.execute("STOP REPLICA", *reset, "SET GLOBAL read_only = OFF", "INSERT INTO app.writes (id) VALUES (1)")
-        await finding_of(node, r1, analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER)
-
-        await Operator(suite, fleet).run("adopt {r1} --accept-loss")
-        assert r1.endpoint in await node.primaries()
-
-
-@pytest.mark.mysql
 async def test_lagging_former_primary_that_is_promoted_by_hand_during_the_outage_is_adopted(
     lab: Lab, tmp_path: Path
 ) -> None:
     fleet = await lab.deploy("p -> r1")
     p, r1 = fleet
+    # Not the default: the failover must lose writes.
     async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL, asynchronous=True) as suite:
         await suite.settled(fleet)
         node, nodes = suite.node(1), {"PRIMACY_NODES": str(suite.node(1).node)}

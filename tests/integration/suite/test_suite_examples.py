@@ -22,7 +22,7 @@ from lab import Flavor, Fleet, Lab
 from lab.eventually import eventually
 from lab.haproxy import HaProxy
 from lab.nodes.forked import REPOSITORY
-from lab.nodes.outcome import ended_recovery, recovery_of
+from lab.nodes.outcome import ended_recovery, protect, recovery_of
 from lab.nodes.suite import Suite
 from lab.options import HOST
 from lab.ports import lease_port
@@ -70,7 +70,7 @@ async def server_id_behind(rendered: Path, fleet: Fleet) -> int:
 async def test_consul_of_a_site_that_is_cut_off_loses_the_primary(lab: Lab, tmp_path: Path) -> None:
     program, rendered, ipv6 = consul_template(), tmp_path / "haproxy.cfg", tmp_path / "ipv6"
     (tmp_path / "ipv6.tpl").write_text('[{{ key "mysql/master/shop/ipv6" }}]')
-    fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB, behind_proxies=True)
+    fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB, behind_proxies=True, semi_sync=True)
     p, r = fleet
 
     async def routes_to(*endpoints: str) -> None:
@@ -88,10 +88,8 @@ async def test_consul_of_a_site_that_is_cut_off_loses_the_primary(lab: Lab, tmp_
             f"-template={REPOSITORY}/examples/consul-template/haproxy.cfg.tpl:{rendered}",
             f"-template={tmp_path}/ipv6.tpl:{ipv6}",
         )
-        async with Suite(
-            fleet, tmp_path / "suite", linked=True, settings=NAMED, settings_for={1: of_site}, asynchronous=True
-        ) as suite:
-            await suite.settled(fleet)
+        async with Suite(fleet, tmp_path / "suite", linked=True, settings=NAMED, settings_for={1: of_site}) as suite:
+            await protect(suite, fleet)
             local = suite.node(1)
             discovery = [local.processes[Service.DISCOVERY].pid]
             with running(tmp_path, *command):
@@ -135,8 +133,8 @@ async def test_bot_answers_and_acknowledges_for_a_named_person(lab: Lab, tmp_pat
     async def say(text: str, user_id: str = "U1", secret: bytes = b"secret") -> str:
         return await asyncio.to_thread(post, text, user_id, secret)
 
-    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=NAMED, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=NAMED) as suite:
+        await protect(suite, fleet)
         gateway = f"http://{suite.node(1).node.endpoint(Service.GATEWAY)}"
         bot = (sys.executable, str(REPOSITORY / "examples/chat/bot.py"), gateway, str(lease.port))
         with running(tmp_path, "env", "SLACK_SIGNING_SECRET=secret", "SLACK_OPERATORS=U1", *bot):

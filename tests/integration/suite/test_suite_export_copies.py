@@ -10,7 +10,6 @@ from lab.eventually import eventually
 from lab.nodes.operator import named_shop
 from lab.nodes.suite import Suite
 from lab.supervised import supervised
-from services.shared.mysql.privileges import Task
 from services.shared.runtime.config.nodes import Service
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(200)]
@@ -22,7 +21,6 @@ def exports_of(node):
 
 async def test_data_is_replaced_only_when_a_second_node_has_the_export(lab, tmp_path):
     _, _, b = fleet = await lab.deploy("p -> a b", options=["--plugin-load-add=mysql_clone.so"])
-    await fleet.permit(Task.CLONE)
     async with Suite(fleet, tmp_path / "suite", nodes=3) as suite, supervised(b):
         operator = await named_shop(suite, fleet)
         leader = await suite.leader()

@@ -1,7 +1,6 @@
 """The main job, on real servers and real processes: a primary dies, the quorum's leader promotes a replica."""
 
 import asyncio
-from datetime import timedelta
 from pathlib import Path
 
 import grpc
@@ -10,12 +9,13 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 
-from lab import Flavor, Lab
+from lab import Crowd, Flavor, Fleet, Lab
 from lab.eventually import eventually
 from lab.nodes.outcome import (
     assert_failed_over,
     ended_recovery,
     is_writable,
+    protect,
     recovery_of,
     source_of,
     writable,
@@ -36,20 +36,20 @@ pytestmark = [pytest.mark.timeout(240)]
     ],
 )
 async def test_replica_takes_over_from_a_killed_primary(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> r1 r2(r3)", flavor=flavor, semi_sync=True)
-    async with Suite(fleet, tmp_path, default_timers=True, asynchronous=True) as suite:
-        await suite.settled(fleet)
-        with Writer((fleet.primary, *fleet.replicas)) as writer:
+    fleet = await lab.deploy("p -> r1 r2(r3)", flavor=flavor)
+    async with Suite(fleet, tmp_path, default_timers=True) as suite:
+        await protect(suite, fleet)
+        with Writer(tuple(fleet)) as writer, crowd_on(fleet) as crowd:
             await eventually(lambda: writer.count > 100, within=20)
             fleet.primary.kill()
             await eventually(lambda: writer.outage(fleet.primary.endpoint), within=30, message=suite.logs)
             successor = await assert_failed_over(suite, fleet, fleet.primary)
             assert writer.endpoint == successor.endpoint
-        assert await writer.lost_ids(successor) == ()
+        assert await writer.lost_ids(successor) == await crowd.lost_ids(successor) == ()
         assert successor is not fleet["r3"], "a replica of a replica has no place in the choice"
         recovery = await ended_recovery(suite, fleet.primary)
         assert recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED
-        assert recovery.loss.state != recovery_pb2.Loss.STATE_UNSPECIFIED
+        assert recovery.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE
         assert recovery.loss.proof
         assert {candidate.verdict for candidate in recovery.candidates} >= {recovery_pb2.CANDIDATE_VERDICT_CHOSEN}
         assert all(candidate.reason for candidate in recovery.candidates)
@@ -59,17 +59,17 @@ async def test_replica_takes_over_from_a_killed_primary(lab: Lab, tmp_path: Path
 @pytest.mark.quick
 @pytest.mark.mysql
 async def test_leader_that_dies_with_the_primary_is_replaced_and_a_replica_promoted(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
-    async with Suite(fleet, tmp_path, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    fleet = await lab.deploy("p -> r1 r2")
+    async with Suite(fleet, tmp_path) as suite:
+        await protect(suite, fleet)
         leader = await suite.leader()
-        with Writer((fleet.primary, *fleet.replicas)) as writer:
+        with Writer(tuple(fleet)) as writer, crowd_on(fleet) as crowd:
             await eventually(lambda: writer.count > 100, within=20)
             fleet.primary.kill()
             leader.kill()
             await eventually(lambda: writer.outage(fleet.primary.endpoint), within=40, message=suite.logs)
             successor = await assert_failed_over(suite, fleet, fleet.primary)
-        assert await writer.lost_ids(successor) == ()
+        assert await writer.lost_ids(successor) == await crowd.lost_ids(successor) == ()
         assert (await ended_recovery(suite, fleet.primary)).node != leader.name
 
 
@@ -77,8 +77,8 @@ async def test_leader_that_dies_with_the_primary_is_replaced_and_a_replica_promo
 @pytest.mark.mysql
 async def test_isolated_leader_does_not_act(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
-    async with Suite(fleet, tmp_path, linked=True, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, linked=True) as suite:
+        await protect(suite, fleet)
         isolated = await suite.leader()
         others = [node for node in suite.nodes if node is not isolated]
         await suite.isolate(isolated)
@@ -101,8 +101,8 @@ async def test_isolated_leader_does_not_act(lab: Lab, tmp_path: Path) -> None:
 @pytest.mark.mysql
 async def test_without_a_quorum_nothing_is_changed_and_the_blocker_is_named(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
-    async with Suite(fleet, tmp_path, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path) as suite:
+        await protect(suite, fleet)
         survivor = suite.node(1)
         for node in suite.nodes[1:]:
             node.kill()
@@ -114,7 +114,7 @@ async def test_without_a_quorum_nothing_is_changed_and_the_blocker_is_named(lab:
 
         await eventually(blocked, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
         assert await writable(fleet.replicas) == []
-        assert await survivor.recoveries() == []
+        assert await survivor.repairs() == []
         for file in (tmp_path / "nodes" / suite.node(2).name).glob("discovery.db*"):
             file.unlink()  # It may lead, and remembers no replica; the primary tells of none any more.
         suite.node(2).start()
@@ -129,9 +129,9 @@ async def test_without_a_quorum_nothing_is_changed_and_the_blocker_is_named(lab:
 @pytest.mark.mysql
 @pytest.mark.parametrize("fault", ["cut", "hang"])
 async def test_primary_that_only_we_cannot_reach_is_left_alone(lab: Lab, tmp_path: Path, fault: str) -> None:
-    fleet = await lab.deploy("p -> r1 r2", behind_proxies=True)
-    async with Suite(fleet, tmp_path, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    fleet = await lab.deploy("p -> r1 r2", behind_proxies=True, semi_sync=True)
+    async with Suite(fleet, tmp_path) as suite:
+        await protect(suite, fleet)
         await (fleet.primary.network.cut() if fault == "cut" else fleet.primary.network.hang())
 
         async def all_say_unreachable() -> bool:
@@ -153,19 +153,16 @@ async def test_primary_that_only_we_cannot_reach_is_left_alone(lab: Lab, tmp_pat
         await eventually(is_explained, within=30, message=suite.logs)
         assert await writable(tuple(fleet)) == [fleet.primary]
         for node in suite.nodes:
-            assert await node.recoveries() == []
+            assert await node.repairs() == []
             assert [entry.epoch for entry in (await node.primaries()).values()] == [1]
 
 
 @pytest.mark.mysql
 async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tmp_path: Path) -> None:
-    # It must resume within its semi-sync timeout, also after a slow failover.
-    fleet = await lab.deploy("p -> r1 r2", semi_sync=True, options=["--rpl-semi-sync-source-timeout=120000"])
-    async with Suite(fleet, tmp_path, asynchronous=True) as suite:
-        await suite.settled(fleet)
-        await suite.set_policy(failure_timeout=timedelta(seconds=2))
-        await suite.caught_up()
-        with Writer((fleet.primary, *fleet.replicas)) as writer:
+    fleet = await lab.deploy("p -> r1 r2")
+    async with Suite(fleet, tmp_path) as suite:
+        await protect(suite, fleet)
+        with Writer(tuple(fleet)) as writer, crowd_on(fleet) as crowd:
             await _writing(writer)
             fleet.primary.stop()
             successor = await assert_failed_over(suite, fleet, fleet.primary)
@@ -175,8 +172,9 @@ async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tm
             async def read_only() -> bool:
                 return not await is_writable(fleet.primary)
 
-            # A commit that waits for an acknowledgement must not hold the fence up: the default timeout is 10 s.
+            # A commit that waits for an acknowledgement must not hold the fence up.
             await eventually(read_only, within=8, retry_on=pymysql.err.MySQLError, message=suite.logs)
+        assert not await crowd.lost_ids(successor)
         taken_over = next(each.time_ns for each in writer.acknowledged if each.endpoint == successor.endpoint)
         late = [each for each in writer.acknowledged if each.endpoint == fleet.primary.endpoint]
         assert all(each.time_ns < taken_over for each in late)
@@ -191,26 +189,32 @@ async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tm
 @pytest.mark.timeout(420)
 async def test_leader_killed_at_any_moment_of_a_failover_leaves_one_primary(lab: Lab, tmp_path: Path) -> None:
     delays_ms = (60, 120, 180, 260)
-    fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
-    async with Suite(fleet, tmp_path, asynchronous=True) as suite:
+    fleet = await lab.deploy("p -> r1 r2")
+    async with Suite(fleet, tmp_path) as suite:
         for number, delay_ms in enumerate(delays_ms):
             if number:
-                fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
+                fleet = await lab.deploy("p -> r1 r2")
                 await suite.discover(fleet.primary)
-            await suite.settled(fleet)
+            await protect(suite, fleet)
             leader = await suite.leader()
-            with Writer((fleet.primary, *fleet.replicas)) as writer:
+            with Writer(tuple(fleet)) as writer, crowd_on(fleet) as crowd:
                 await _writing(writer)
                 fleet.primary.kill()
                 await asyncio.sleep(delay_ms / 1000)  # The moment of the fault, not a wait.
                 leader.kill()
                 successor = await assert_failed_over(suite, fleet, fleet.primary)
-            assert await writer.lost_ids(successor) == (), f"leader killed after {delay_ms} ms"
+            assert await writer.lost_ids(successor) == await crowd.lost_ids(successor) == (), (
+                f"leader killed after {delay_ms} ms"
+            )
             for instance in fleet:
                 instance.kill()
             await suite.forget(fleet)
             leader.start()
             await suite.leader()
+
+
+def crowd_on(fleet: Fleet) -> Crowd:
+    return Crowd(tuple(fleet), writers=20, first_id=10**7)
 
 
 async def _writing(writer: Writer) -> None:

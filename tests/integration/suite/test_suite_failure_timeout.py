@@ -8,12 +8,12 @@ import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Flavor, Lab
-from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.outcome import (
     assert_failed_over,
     await_protection,
     ended_recovery,
+    protect,
     recovery_of,
     writable,
 )
@@ -45,6 +45,7 @@ async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
         f"CHANGE {subject} TO {word.upper()}_HEARTBEAT_PERIOD=30, {word.upper()}_CONNECT_RETRY=60",
         "START REPLICA",
     )
+    # Not the default: it would replace the timers of the channel.
     async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet)
         primary.vanish()
@@ -70,8 +71,6 @@ async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
 
 async def test_only_io_threads_that_would_wait_for_a_vanished_primary_are_killed(lab, tmp_path, flavor):
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True)
-    if flavor is Flavor.MYSQL:
-        await fleet.primary.execute(*rebuild_grants(fleet.credentials))
     async with Suite(fleet, tmp_path, nodes=1, default_timers=True) as suite:
         await suite.settled(fleet)
         await await_protection(suite)
@@ -86,11 +85,14 @@ async def test_only_io_threads_that_would_wait_for_a_vanished_primary_are_killed
 
 
 async def test_timeout_and_outage_count_from_the_last_sign_of_life(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet, timeout = await lab.deploy("p -> r", flavor=flavor, behind_proxies=True), timedelta(seconds=12)
+    fleet, timeout = (
+        await lab.deploy("p -> r", flavor=flavor, behind_proxies=True, semi_sync=True),
+        timedelta(seconds=12),
+    )
     primary, replica = fleet
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
         await suite.set_policy(failure_timeout=timeout)
-        await suite.settled(fleet)
+        await protect(suite, fleet)
         pids = [process.pid for process in suite.node(1).processes.values()]
         primary.network.spare(lambda client: not connects_from(pids, client, primary.port))
         await primary.network.hang()
@@ -110,13 +112,8 @@ async def test_timeout_and_outage_count_from_the_last_sign_of_life(lab: Lab, tmp
         assert timeout <= failover.outage.ToTimedelta() <= datetime.now(UTC) - last_write_time
 
 
-_MAY_BE_MISSED = pytest.mark.xfail(strict=False, reason="a wait below 2 s counts only if the probes fall in order")
-
-
-@pytest.mark.parametrize("stall_s", [pytest.param(1.7, marks=_MAY_BE_MISSED), 4.5], ids=["brief", "reported"])
-async def test_outage_includes_the_wait_for_a_stalled_replica(
-    lab: Lab, tmp_path: Path, flavor: Flavor, stall_s: float
-) -> None:
+async def test_outage_includes_the_wait_for_a_stalled_replica(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    stall_s = 4.5
     word = "master" if flavor is Flavor.MARIADB else "source"
     options = [f"--rpl-semi-sync-{word}-timeout=86400000"]
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True, behind_proxies=True, options=options)

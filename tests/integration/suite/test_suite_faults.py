@@ -30,7 +30,7 @@ async def first_failover(sites: Sites) -> recovery_pb2.Recovery:
 
 async def test_claims_hold_through_consecutive_failovers() -> None:
     plans = [Plan(0, Fault(Action.KILL)), Plan(1, Fault(Action.KILL))]
-    layout = Layout("strict", semi_sync=SemiSync.NO_TIMEOUT, fleet_policy=ASYNCHRONOUS)
+    layout = Layout("default", option_file=OptionFile.ALL_READ_ONLY)
     outcomes = [outcome async for outcome in run_rounds(layout, plans, patience=5)]
     for outcome in outcomes:
         assert not outcome.failed, outcome.report
@@ -68,6 +68,7 @@ async def test_soak_rejects_an_asynchronous_cluster_that_loses_writes(flavor: Fl
 
 
 async def test_no_loss_is_not_claimed_while_the_old_primary_can_acknowledge() -> None:
+    # Not the default: this is about semi-sync that an operator has set up.
     async with deploy(Layout("semi-sync", semi_sync=SemiSync.DEFAULT_TIMEOUT, fleet_policy=ASYNCHRONOUS)) as sites:
         old_primary = await sites.primary()
         await sites.require("status")
@@ -90,6 +91,7 @@ async def test_no_loss_is_not_claimed_while_the_old_primary_can_acknowledge() ->
 @pytest.mark.mariadb
 @pytest.mark.parametrize("is_back", [True, False], ids=["beside its successor", "while its successor is down"])
 async def test_former_primary_with_its_old_replicas_gets_its_role_back_only_from_an_operator(is_back: bool) -> None:
+    # Not the default: the failover must do without a replica that may have the last write.
     async with deploy(Layout("asynchronous", flavor=Flavor.MARIADB, fleet_policy=ASYNCHRONOUS)) as sites:
         former, primary, lagging = sites.servers
         await sites.require("status")
@@ -132,6 +134,7 @@ async def test_former_primary_with_its_old_replicas_gets_its_role_back_only_from
 
 @pytest.mark.mariadb
 async def test_commits_that_wait_for_refused_replicas_are_critical_although_the_log_cannot_be_read() -> None:
+    # Not the default: this is about semi-sync that an operator has set up.
     async with deploy(
         Layout("strict", flavor=Flavor.MARIADB, semi_sync=SemiSync.NO_TIMEOUT, fleet_policy=ASYNCHRONOUS)
     ) as sites:
@@ -145,7 +148,7 @@ async def test_commits_that_wait_for_refused_replicas_are_critical_although_the_
 
 
 async def test_failover_works_after_the_password_of_recovery_was_rotated() -> None:
-    async with deploy(Layout("pair", "p@dc1 -> r1@dc2", fleet_policy=ASYNCHRONOUS)) as sites:
+    async with deploy(Layout("pair", "p@dc1 -> r1@dc2")) as sites:
         primary, replica = sites.servers
         account = Account(sites.credentials.management.user, "rotated")
         await primary.sql(f"ALTER USER {account.user} IDENTIFIED BY '{account.password}'")

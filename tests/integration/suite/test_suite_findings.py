@@ -70,6 +70,7 @@ def endpoint(instance: LabInstance) -> str:
 
 async def test_what_is_wrong_with_servers_is_found_with_its_cause_and_its_cure(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
+    # Not the default: semi-sync is switched on by hand, and the failover loses a write.
     async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS, asynchronous=True) as suite:
         await suite.settled(fleet)
         node = suite.node(1)

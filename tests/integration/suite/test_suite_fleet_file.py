@@ -36,7 +36,6 @@ async def _applied_calls(suite):
 
 async def test_one_apply_takes_an_empty_group_to_twenty_declared_clusters(lab, tmp_path) -> None:
     shop = await lab.deploy("p -> r2 x(y)")
-    await shop["p"].execute(f"GRANT INSERT ON mysql.plugin TO '{shop.credentials.management.user}'@'%'")
     mail, watched = [await lab.deploy("p -> a", flavor=Flavor.MARIADB) for _ in range(2)]
     logs = await lab.deploy("p -> a", flavor=Flavor.MARIADB)
     scripted = {f"shard-{number:02}": addresses for number, addresses in enumerate(layout(48, 3))}

@@ -53,6 +53,7 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
     fleet = await lab.deploy("p -> a b", flavor=flavor, options=[_COUNT_ERRORS] if is_mysql else [])
     p, a, b = fleet
     is_5_7 = p.version.startswith("5.7")  # It neither counts unsafe statements nor persists settings.
+    # Not the default: it protects no cluster without GTIDs.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await _without_gtids(fleet)
@@ -108,6 +109,7 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
 async def test_interrupted_change_is_reported_survives_a_failover_and_is_completed(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b")
     p, a, b = fleet
+    # Not the default: it protects no cluster without GTIDs.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
 

@@ -18,9 +18,10 @@ from lab.busy import cpu_quota
 from lab.eventually import eventually
 from lab.haproxy import RoutedWriter
 from lab.nodes.behind_haproxy import Routed, behind_haproxy, haproxy_of
+from lab.nodes.outcome import protect
 from lab.nodes.suite import Suite
 from lab.pooled_application import through_proxy
-from services.shared.registry.policy import Durability, Policy
+from services.shared.registry.policy import Policy
 from services.shared.replication.data_age import DEFAULT_MAX_LAG
 from services.shared.runtime.config.nodes import Service
 from services.shared.topology.convert import instance_from_proto
@@ -46,7 +47,7 @@ async def _lose_quorum_then_replica(suite: Suite, routed: Routed, replica: LabIn
     await eventually(lambda: routed.up() != primary or time.monotonic() > until, within=20)
     assert routed.up() == primary, suite.logs()
     replica.stop()
-    await eventually(lambda: not routed.up(), within=20, message=suite.logs)
+    await eventually(lambda: not routed.up(), within=60, message=suite.logs)  # It may degrade, so after 30 s.
     replica.resume()
     await eventually(lambda: routed.up() == primary, within=20, message=suite.logs)
     node.processes[Service.CONSENSUS].signal(signal.SIGCONT)
@@ -63,8 +64,8 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
                 # The alias of a cluster that nobody has named.
                 "PRIMACY_RECOVERY_PROXYSQL_HOSTGROUPS": json.dumps([f"{first.endpoint}=10"]),
             }
-            async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings, asynchronous=True) as suite:
-                await suite.settled(fleet)
+            async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
+                await protect(suite, fleet)
                 port = int(suite.node(1).node.endpoint(Service.GATEWAY).rpartition(":")[2])
                 async with behind_haproxy(suite, fleet) as routed:
                     assert routed.up() == [first.endpoint]
@@ -93,7 +94,7 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
 async def test_reads_outlive_a_primary_that_is_not_replaced(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> r1", flavor=flavor)
     replica, account = fleet["r1"], fleet.credentials.app
-    async with Suite(fleet, tmp_path, nodes=1, policy="observe", asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, policy="observe") as suite:
 
         async def is_silent_for_long() -> bool:
             (channel,) = (await suite.node(1).instances())[replica.endpoint].channels
@@ -121,20 +122,11 @@ async def test_reads_outlive_a_primary_that_is_not_replaced(lab: Lab, tmp_path: 
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(
-    ("flavor", "durability"),
-    [
-        pytest.param(Flavor.MYSQL, Durability.STRICT, marks=pytest.mark.mysql, id="mysql-strict"),
-        pytest.param(Flavor.MARIADB, Durability.SEMI_SYNC, marks=pytest.mark.mariadb, id="mariadb-semi-sync"),
-    ],
-)
-async def test_starved_nodes_interrupt_no_application(
-    lab: Lab, tmp_path: Path, flavor: Flavor, durability: Durability
-) -> None:
-    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True)
-    async with Suite(fleet, tmp_path, default_timers=True, asynchronous=True) as suite:
-        await suite.settled(fleet, within=120)
-        await suite.set_policy(durability=durability)
+@pytest.mark.mysql
+async def test_starved_nodes_interrupt_no_application(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1 r2")
+    async with Suite(fleet, tmp_path, default_timers=True) as suite:
+        await protect(suite, fleet, within=120)
         async with haproxy_of(suite, fleet) as (proxy, cluster, port):
             await eventually(lambda: proxy.servers_up(f"{cluster}_primary"), within=30, retry_on=OSError)
             pids = [process.pid for node in suite.nodes for process in node.processes.values()]

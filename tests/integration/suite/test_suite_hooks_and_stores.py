@@ -15,7 +15,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import assert_failed_over, is_writable, recovery_of
+from lab.nodes.outcome import assert_failed_over, is_writable, protect, recovery_of
 from lab.nodes.suite import Suite, SuiteNode
 from lab.stores import KINDS, StoreServer
 from lab.writer import Writer
@@ -101,8 +101,8 @@ async def test_hooks_and_stores_go_along_with_a_failover_and_never_delay_it(
             "PRIMACY_RECOVERY_KEY_VALUE_STORES": json.dumps([etcd.address, DOWN, hanging]),
             "PRIMACY_RECOVERY_KEY_VALUE_INTERVAL": "500ms",
         }
-        async with Suite(fleet, tmp_path / "suite", settings=settings, asynchronous=True) as suite:
-            await suite.settled(fleet)
+        async with Suite(fleet, tmp_path / "suite", settings=settings) as suite:
+            await protect(suite, fleet)
             (entry,) = (await suite.node(1).primaries()).values()
             key = f"mysql/master/{entry.alias}"
             await says(store, key, fleet.primary.endpoint, epoch="1")

@@ -18,7 +18,6 @@ from primacy.recovery.v1 import health_pb2, incident_pb2_grpc, report_pb2, repor
 from primacy.recovery.v1 import incident_pb2 as pb
 
 from lab import Fleet, Lab, LabInstance
-from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.operator import Operator
 from lab.nodes.outcome import is_strict_in_force
@@ -142,7 +141,7 @@ class Scene:
 
 async def deploy(lab: Lab, topology: str) -> Fleet:
     fleet = await lab.deploy(topology, options=OPTIONS)
-    await fleet.primary.execute("SET GLOBAL read_only = OFF", *rebuild_grants(fleet.credentials))
+    await fleet.primary.execute("SET GLOBAL read_only = OFF")
     return fleet
 
 

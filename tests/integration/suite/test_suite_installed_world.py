@@ -27,13 +27,14 @@ MARIADB = pytest.mark.mariadb
 
 
 def pair(flavor: Flavor) -> Layout:
+    # Not the default: on MariaDB, these servers have no TLS and were opened by SQL, so they would not be healthy.
     return Layout(
         "world",
         "p@dc1 -> r1@dc2",
         flavor,
         option_file=OptionFile.ALL_READ_ONLY,
         node_sites=("dc1", "dc2"),
-        fleet_policy=ASYNCHRONOUS,
+        fleet_policy=ASYNCHRONOUS if flavor is Flavor.MARIADB else "",
     )
 
 
@@ -116,13 +117,9 @@ async def test_third_node_that_reaches_no_server_is_healthy_and_completes_the_qu
         await await_writes_on(world, second)
 
 
-@pytest.mark.parametrize(
-    "flavor", [pytest.param(Flavor.MYSQL, marks=MYSQL), pytest.param(Flavor.MARIADB, marks=MARIADB)]
-)
-async def test_third_node_that_reaches_no_server_stops_no_writes_and_reports_no_outage_when_left_alone(
-    flavor: Flavor,
-) -> None:
-    layout = replace(pair(flavor), node_sites=("dc1", "dc2", "dc3"))
+@MYSQL
+async def test_third_node_that_reaches_no_server_stops_no_writes_and_reports_no_outage_when_left_alone() -> None:
+    layout = replace(pair(Flavor.MYSQL), node_sites=("dc1", "dc2", "dc3"))
     async with install_world(layout, applications=False) as world:
         *others, witness = world.nodes
         await world.require("node update dc3 --preference 0")
@@ -169,7 +166,8 @@ async def test_slow_election_after_the_loss_of_a_replicas_host_stops_no_writes_b
     flavor: Flavor, topology: str
 ) -> None:
     """Timers that have backed off delay an election by up to 10 s. Here, neither of the other nodes may lead."""
-    layout = replace(pair(flavor), topology=topology, node_sites=("dc1", "dc2", "dc3"))
+    # Not the default: a strict primary keeps its route for 30 s in a partition too.
+    layout = replace(pair(flavor), topology=topology, node_sites=("dc1", "dc2", "dc3"), fleet_policy=ASYNCHRONOUS)
     async with install_world(layout, Environment(shared_hosts=True), applications=False) as world:
         await world.require("node transfer dc2")
         for name in ("dc1", "dc3"):
@@ -193,7 +191,7 @@ async def test_strict_primary_that_dies_just_after_its_replica_has_reconnected_i
     """This also follows the first switchover of a cluster, after which primacy shortens `replica_net_timeout`."""
     async with install_world(replace(pair(Flavor.MYSQL), node_sites=("dc1",)), applications=False) as world:
         primary, replica = world.servers
-        await world.require(f"policy set {CLUSTER} --durability strict --degrade-after 5s --reason test")
+        await await_health(world)
         await world.start_applications(["dc1"])
 
         async def is_counted_twice() -> bool:

@@ -11,6 +11,7 @@ from grpc_status import rpc_status
 
 from lab import Lab
 from lab.nodes.command_line import primacy
+from lab.nodes.outcome import protect
 from lab.nodes.suite import Suite
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.rpc.contract import contract_files, public_method_descriptors
@@ -56,8 +57,8 @@ async def reported_paths(channel: Any, path: str, request: Any) -> set[str]:
 
 async def test_every_public_method_reports_all_invalid_fields(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1")
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
-        await suite.settled(fleet, within=120)
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await protect(suite, fleet, within=120)
         channel = suite.node(1).channel(Service.RECOVERY)
         messages, unreported = GetMessages(contract_files()), {}
         for path, method in public_method_descriptors().items():
@@ -105,8 +106,8 @@ async def refusal_of(channel: Any, path: str, request: Any) -> str:
 
 async def test_every_public_method_takes_a_cluster_by_its_name(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1")
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
-        await suite.settled(fleet, within=120)
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await protect(suite, fleet, within=120)
         node, replica = suite.node(1), fleet["r1"].endpoint
         assert (await primacy("cluster", "name", "set", replica, "shop", "--nodes", str(node.node))).code == 0
         channel = node.channel(Service.RECOVERY)

@@ -81,6 +81,7 @@ async def has(instance: LabInstance, *numbers: int) -> bool:
 
 async def test_every_kind_but_the_failover_goes_from_its_finding_to_its_action(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> i(r s) x", behind_proxies=True)
+    # Not the default: a promoted co-primary would lose its channel.
     async with Suite(fleet, tmp_path / "suite", nodes=1, settings=QUICK, asynchronous=True) as suite:
         await suite.set_policy(**ENABLED)
         await suite.settled(fleet)
@@ -241,6 +242,7 @@ async def test_lost_replica_is_kept_apart_and_former_primaries_rejoin_or_stay_ap
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(password),
     }
+    # Not the default: the failover must lose writes.
     async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings, asynchronous=True) as suite:
         await suite.settled(fleet)
         first = await replica_that_has_most_is_lost(suite, fleet)

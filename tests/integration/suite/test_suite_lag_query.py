@@ -15,7 +15,7 @@ async def test_lag_query_replaces_the_reported_lag_while_it_works(lab, tmp_path)
     await p.execute("CREATE TABLE lab.heartbeat (seconds INT PRIMARY KEY)")
     await p.execute("INSERT INTO lab.heartbeat VALUES (300)")
     settings = {"PRIMACY_DISCOVERY_LAG_QUERY": "SELECT seconds FROM lab.heartbeat"}
-    async with Suite(fleet, tmp_path, nodes=1, settings=settings, asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings=settings) as suite:
 
         async def has_lag(seconds):
             replica = (await suite.node(1).instances()).get(r.endpoint)

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 import pytest
 
 from lab import Flavor, Lab
-from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.operator import named_shop, suite_of
 
@@ -39,8 +38,6 @@ QUEUES = {
 async def test_status_names_the_session_whose_end_releases_the_writes(lab: Lab, flavor, tmp_path):
     p, _ = fleet = await lab.deploy("p -> a", flavor=flavor, options=["--read-only=ON"])
     await p.execute("SET GLOBAL read_only = OFF")
-    if flavor is Flavor.MYSQL:
-        await p.execute(*rebuild_grants(fleet.credentials))
 
     async def send(session, statement):
         async def has_begun():

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.timeout(300)
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_gh_ost_on_another_host_is_no_unmonitored_server(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     p, _ = fleet = await lab.deploy("p -> r", flavor=flavor)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
 
         async def is_only_the_server_reported() -> bool:
             status = " ".join((await run(suite, "status --full")).out.split())

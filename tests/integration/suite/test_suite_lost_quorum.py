@@ -9,7 +9,6 @@ import pytest
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from lab import Flavor, Fleet, Lab
-from lab.accounts import rebuild_grants
 from lab.crowd import Crowd
 from lab.eventually import eventually
 from lab.nodes.behind_haproxy import behind_haproxy
@@ -28,8 +27,6 @@ async def deploy_pair(lab: Lab, flavor: Flavor) -> Fleet:
     options = "--read-only=ON", "--sync-binlog=1", "--innodb-flush-log-at-trx-commit=1"
     fleet = await lab.deploy("p -> r", flavor=flavor, options=options)
     await fleet["p"].execute("SET GLOBAL read_only = OFF")
-    if flavor is Flavor.MYSQL:
-        await fleet["p"].execute(*rebuild_grants(fleet.credentials))
     return fleet
 
 

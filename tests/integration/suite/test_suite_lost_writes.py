@@ -134,6 +134,7 @@ async def test_purge_keeps_the_lost_writes_of_a_returned_primary(flavor: Flavor,
         await fleet.permit(Task.PURGE)
         await write(p, range(1, 9))
         await fleet.caught_up()
+        # Not the default: the failover must lose writes.
         async with Suite(fleet, tmp_path / "suite", nodes=1, asynchronous=True) as suite:
             await suite.settled(fleet)
             await r.execute("STOP REPLICA IO_THREAD")
@@ -168,7 +169,8 @@ async def test_binary_log_filter_ends_the_promise_to_lose_nothing(flavor: Flavor
             await execute_unlogged(server, "CREATE DATABASE private")
             await execute_unlogged(server, "CREATE TABLE private.notes (id INT PRIMARY KEY)")
         await p.execute("SET GLOBAL read_only = OFF", "INSERT INTO private.notes VALUES (1)")
-        async with managed(fleet, tmp_path) as suite:
+        # Not the default: the policy becomes strict although the filter is there.
+        async with managed(fleet, tmp_path, asynchronous=True) as suite:
             await suite.set_policy(durability=Durability.STRICT)
             await eventually(lambda: status_has(suite, "binlog_ignore_db = private"), within=40)
             await eventually(lambda: status_has(suite, "remove the filter"), within=40)

@@ -11,7 +11,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import ended_of_kind, source_of, writable
+from lab.nodes.outcome import ended_of_kind, protect, source_of, writable
 from lab.nodes.suite import Suite
 from lab.replication import fail_receiver, is_replicating, replicate
 from services.shared.registry.policy import Mode
@@ -57,8 +57,8 @@ async def test_local_statement_replica_fetches_from_a_remote_row_replica(
         options_for={"p": statement, "far": statement, "near": statement},
     )
     p, far, near, row = fleet
-    async with Suite(fleet, tmp_path, nodes=1, settings=LABELS, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1, settings=LABELS) as suite:
+        await protect(suite, fleet)
         await fail_receiver(near, p)
         await insert(p, 1)
         await assert_rows([1], far)
@@ -80,8 +80,8 @@ async def test_dead_passive_co_primary_is_no_failover_and_blocks_none(lab: Lab, 
     fleet = await lab.deploy("a -> b(r)", flavor=flavor)
     a, b, r = fleet
     await close_ring(fleet, b)
-    async with Suite(fleet, tmp_path, nodes=1, settings=LABELS, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1, settings=LABELS) as suite:
+        await protect(suite, fleet)
         await assert_named(suite, "shop")
         b.kill()
 
@@ -108,6 +108,7 @@ async def test_ring_has_its_alias_and_its_writer_is_replaced(lab: Lab, tmp_path:
     fleet = await lab.deploy("a -> b(c)", flavor=flavor)
     a, b, c = fleet
     await close_ring(fleet, c)
+    # Not the default: it protects no ring.
     async with Suite(fleet, tmp_path, nodes=1, settings=LABELS, asynchronous=True) as suite:
         await suite.settled(fleet)
         await assert_named(suite, "shop")
@@ -130,8 +131,8 @@ async def test_ring_has_its_alias_and_its_writer_is_replaced(lab: Lab, tmp_path:
 async def test_intermediate_is_repaired_below_a_primary_that_is_only_watched(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> i(r)")
     p, i, r = fleet
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await protect(suite, fleet)
         await suite.await_group_version()
         await suite.set_policy(mode=Mode.ADVISE, repair_intermediates=True)
         await suite.caught_up()

@@ -33,6 +33,7 @@ async def test_strict_failover_of_a_pair_loses_nothing(lab: Lab, tmp_path: Path)
     """The bug needs a replica that already acknowledges: it delays a second one, and a stop of the source side."""
     plugins = [f"--plugin-load-add=semisync_{side}.so" for side in ("master", "slave")]
     p, r = fleet = await lab.deploy("p -> r", version="5.7", options=plugins)
+    # Not the default: the lab's 5.7.20 is too old for it.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         printed = " ".join((await operator.run("policy set shop --durability strict --reason test")).split())
@@ -53,6 +54,7 @@ async def test_strict_failover_of_a_pair_loses_nothing(lab: Lab, tmp_path: Path)
 
 async def test_replica_that_is_behind_without_gtids_is_left_as_it_is(lab: Lab, tmp_path: Path) -> None:
     p, new, level, behind = fleet = await lab.deploy("p -> new level behind", version="5.7")
+    # Not the default: the lab's 5.7.20 is too old for it.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await switch_gtid_off(*fleet)
@@ -111,6 +113,7 @@ async def test_promotion_ends_a_backup_without_the_instrument_for_metadata_locks
 async def test_preflight_and_status_without_the_instrument_for_metadata_locks(lab: Lab, tmp_path: Path) -> None:
     p, _ = fleet = await lab.deploy("p -> r", version="5.7")
     await _hide_metadata_locks(p)
+    # Not the default: the lab's 5.7.20 is too old for it.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         report = json.loads(await operator.run("preflight shop --output json", code=None))

@@ -21,13 +21,14 @@ FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=fla
 
 
 def pair(flavor: Flavor, *node_sites: str) -> Layout:
+    # Not the default: on MariaDB, these servers have no TLS and were opened by SQL, so they would not be healthy.
     return Layout(
         "world",
         "p@dc1 -> r1@dc2",
         flavor,
         option_file=OptionFile.ALL_READ_ONLY,
         node_sites=node_sites,
-        fleet_policy=ASYNCHRONOUS,
+        fleet_policy=ASYNCHRONOUS if flavor is Flavor.MARIADB else "",
     )
 
 

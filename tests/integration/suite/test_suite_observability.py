@@ -12,7 +12,7 @@ import pytest
 
 from lab import Lab
 from lab.eventually import eventually
-from lab.nodes.outcome import assert_failed_over, ended_recovery
+from lab.nodes.outcome import assert_failed_over, ended_recovery, protect
 from lab.nodes.receivers import Figures, Spans, message_receiver, otlp_receiver
 from lab.nodes.suite import Suite
 from lab.ports import ports_in_a_row
@@ -68,10 +68,10 @@ async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path:
             "PRIMACY_RECOVERY_LINK_URL": "https://primacy.example/{recovery_id}",
         }
         async with (
-            Suite(fleet, tmp_path, nodes=1, settings=settings, asynchronous=True) as suite,
+            Suite(fleet, tmp_path, nodes=1, settings=settings) as suite,
             Prometheus(tmp_path, [suite.node(1).node.endpoint(Service.GATEWAY)]) as prometheus,
         ):
-            await suite.settled(fleet)
+            await protect(suite, fleet)
 
             async def protected() -> bool:
                 read = await prometheus.query("primacy_recovery_recoveries_total")
@@ -143,6 +143,5 @@ async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path:
                 if each[:1] == "{"
             ]
             steps = [each for each in lines if each["event"] == "recovery.step_done"]
-            assert {(each["recovery_id"], each["trace_id"]) for each in steps} == {
-                (recovery.recovery_id, recovery.trace_id)
-            }
+            traces = {each["trace_id"] for each in steps if each["recovery_id"] == recovery.recovery_id}
+            assert traces == {recovery.trace_id}

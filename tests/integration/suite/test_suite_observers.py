@@ -14,7 +14,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import assert_failed_over, ended_recovery, is_writable, recovery_of, writable
+from lab.nodes.outcome import assert_failed_over, ended_recovery, is_writable, protect, recovery_of, writable
 from lab.nodes.suite import Suite, SuiteNode
 from services.shared.runtime.config.nodes import Service
 from services.shared.topology.convert import key_to_proto
@@ -30,9 +30,9 @@ _STEADY = {"PRIMACY_CONSENSUS_ELECTION_MIN": "3s", "PRIMACY_CONSENSUS_ELECTION_M
 async def test_what_the_leader_alone_sees_waits_for_the_others_and_for_silent_ones_not_for_ever(
     lab: Lab, tmp_path: Path
 ) -> None:
-    fleet = await lab.deploy("p -> r1 r2", behind_proxies=True)
-    async with Suite(fleet, tmp_path, settings=_STEADY, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    fleet = await lab.deploy("p -> r1 r2", behind_proxies=True, semi_sync=True)
+    async with Suite(fleet, tmp_path, settings=_STEADY) as suite:
+        await protect(suite, fleet)
         leader = await suite.leader()
         others = [node for node in suite.nodes if node is not leader]
         await cut_in_two(fleet, leader)
@@ -78,8 +78,8 @@ async def nobody_acts_and_all_say_why(
     assert [gate.name for gate in blocked.gates if not gate.open] == ["observers"]
     for node in others:
         await eventually(lambda node=node: misses_replication(node, fleet.primary), within=20, message=suite.logs)  # type: ignore[misc]
-        assert await node.recoveries() == []
-    assert await leader.recoveries() == []
+        assert await node.repairs() == []
+    assert await leader.repairs() == []
     assert await writable(tuple(fleet)) == [fleet.primary]
 
     async def is_recorded() -> bool:
@@ -124,7 +124,7 @@ async def silent_nodes_are_waited_for_a_moment(
     await suite.forget(before)
     fleet = await lab.deploy("p -> r1 r2")
     await suite.discover(fleet.primary)
-    await suite.settled(fleet)
+    await protect(suite, fleet)
     for node in others:
         node.processes[Service.ANALYSIS].kill()
     fleet.primary.kill()
@@ -137,9 +137,13 @@ async def silent_nodes_are_waited_for_a_moment(
 
 
 async def misses_replication(node: SuiteNode, primary: LabInstance) -> bool:
-    """Return whether a node finds that the primary responds and nobody replicates."""
+    """Return whether a node finds that the primary responds and no replica acknowledges its commits."""
     kinds = [finding.kind for finding in await node.findings() if finding.instance == primary.endpoint]
-    return kinds == [analysis_pb2.FINDING_KIND_ALL_PRIMARY_REPLICAS_NOT_REPLICATING]
+    locked = (
+        analysis_pb2.FINDING_KIND_LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS,
+        analysis_pb2.FINDING_KIND_LOCKED_SEMI_SYNC_PRIMARY,
+    )
+    return any(kind in locked for kind in kinds)
 
 
 async def disagrees(node: SuiteNode) -> bool:

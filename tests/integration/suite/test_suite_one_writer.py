@@ -13,11 +13,11 @@ from primacy.recovery.v1 import recovery_pb2
 from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, suite_of
-from lab.nodes.outcome import ended_of_kind, is_strict_in_force, source_of, writable
+from lab.nodes.outcome import await_protection, ended_of_kind, protect, source_of, writable
 from lab.nodes.suite import Suite
 from lab.replication import is_replicating, replicate
 from services.shared.registry.durability import NO_FALLBACK
-from services.shared.registry.policy import Durability, WithoutObservers
+from services.shared.registry.policy import WithoutObservers
 from services.shared.topology.server import Flavor
 from tests.support.suite.waits import cluster_of, endpoint
 
@@ -34,8 +34,8 @@ async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_
     await r2.execute("STOP REPLICA")
     for each in (r2, p):
         await replicate(each, r1)
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
-        await suite.settled(fleet, primary=r1)
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await protect(suite, fleet, primary=r1)
         node = suite.node(1)
         cluster = await cluster_of(node, r1)
         checked = await node.analysis.Preflight(analysis_pb2.PreflightRequest(cluster=cluster), timeout=20)
@@ -66,8 +66,8 @@ async def test_former_primary_that_comes_back_writable_is_fenced_although_it_rep
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2")
     p, r1, _ = fleet
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await protect(suite, fleet)
         node = suite.node(1)
         request = recovery_pb2.StartSwitchoverRequest(cluster=await cluster_of(node, p), successor=endpoint(r1))
         await node.recovery.StartSwitchover(request, timeout=20)
@@ -116,14 +116,14 @@ async def test_former_primary_is_fenced_although_a_replica_has_its_uuid(lab: Lab
         return int(await copy.status("Uptime")) > 4
 
     await eventually(has_run_for_seconds, within=30)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = Operator(suite, fleet)
 
         async def advises_new_uuid() -> bool:
             return "remove auto.cnf" in " ".join((await operator.run("status", code=None)).split())
 
         await eventually(advises_new_uuid, within=60, message=suite.logs)
-        await suite.caught_up()
+        await await_protection(suite)
         p.kill()
         assert (await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)).successor == r.endpoint
         await suite.caught_up()
@@ -139,8 +139,8 @@ async def test_replicas_with_one_uuid_are_both_made_read_only_when_they_start_wr
     lab: Lab, tmp_path: Path
 ) -> None:
     p, r, copy = fleet = await lab.deploy("p -> r copy")
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with suite_of(fleet, tmp_path) as suite:
+        await protect(suite, fleet)
         shutil.copy(r.data / "auto.cnf", copy.data / "auto.cnf")
         for replica in (copy, r):
             await replica.shutdown()
@@ -157,19 +157,15 @@ async def test_strict_primary_that_starts_writable_is_reported_and_reopened_with
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB, semi_sync=True)
     p = fleet.primary
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True, records_starts=False) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1, records_starts=False) as suite:
+        await protect(suite, fleet)
 
         async def has_readiness(reason: str) -> bool:
             ready = (await suite.node(1).health()).clusters[0].conditions[-1]
             assert reason in [cause.reason for cause in (ready, *ready.further_causes)]
             return True
 
-        await eventually(partial(has_readiness, ""), within=30, retry_on=IndexError)
-        await suite.set_policy(  # No failover starts.
-            durability=Durability.STRICT, min_observers=2, without_observers=WithoutObservers.WAIT
-        )
-        await eventually(lambda: is_strict_in_force(suite.node(1)), within=30)
+        await suite.set_policy(min_observers=2, without_observers=WithoutObservers.WAIT)  # No failover starts.
         await eventually(partial(has_readiness, "starts-writable"), within=30)  # Routine logins are a minute apart.
 
         await p.restart()  # Writable, and with the stock timeout of semi-sync.
@@ -187,9 +183,9 @@ async def test_primary_that_starts_writable_beside_a_replica_promoted_by_hand_is
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2")
     p, r1, _ = fleet
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
         await suite.set_policy(min_observers=2, without_observers=WithoutObservers.WAIT)  # No failover starts.
-        await suite.settled(fleet)
+        await protect(suite, fleet)
         node = suite.node(1)
 
         async def has_failed() -> bool:

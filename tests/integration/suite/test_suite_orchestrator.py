@@ -10,6 +10,7 @@ import pytest
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
+from lab.nodes.outcome import protect
 from lab.nodes.suite import Suite
 from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
@@ -98,8 +99,8 @@ async def _moves(client: Client, fleet: Fleet) -> None:
 async def test_requests_of_orchestrator_client(tmp_path: Path) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB)
-        async with Suite(fleet, tmp_path / "suite", nodes=1, asynchronous=True) as suite:
-            await suite.settled(fleet, within=120)
+        async with Suite(fleet, tmp_path / "suite", nodes=1) as suite:
+            await protect(suite, fleet, within=120)
             client = Client(suite.node(1).node.base_port + Service.GATEWAY.value)
 
             async def is_automated() -> Any:

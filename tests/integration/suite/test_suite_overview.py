@@ -94,6 +94,7 @@ async def test_fleet_is_listed_checked_and_completed(lab: Lab, tmp_path):
 
 async def test_report_outlasts_the_leader_and_a_restart_of_all_nodes(lab: Lab, tmp_path):
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
+    # Not the default: the report must count a failover that may have lost writes.
     async with Suite(fleet, tmp_path, seeds=fleet.endpoints, asynchronous=True) as suite:
         since = datetime.now(UTC)  # An outage begins at the last sign of life, which precedes the kill.
         await suite.settled(fleet)

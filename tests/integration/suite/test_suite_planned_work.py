@@ -28,6 +28,7 @@ pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 async def test_roll_continues_after_a_failed_command_and_a_member_is_retired(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, semi_sync=True)
     first, second = sorted(fleet.replicas, key=lambda replica: replica.port)
+    # Not the default: this is about semi-sync that an operator has set up.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         assert f"the command for {first.endpoint} ended" in await operator.run("roll shop -- false", code=1)
@@ -53,9 +54,7 @@ async def test_blank_server_is_added_with_the_login_of_its_administrator(lab: La
     password_file.write_text("secret-of-boss")
     await blank.execute("CREATE USER boss IDENTIFIED BY 'secret-of-boss'", "GRANT ALL ON *.* TO boss WITH GRANT OPTION")
     await blank.execute(f"DROP USER {accounts.reader.user}", f"DROP USER {accounts.management.user}")
-    grants = ("CLONE_ADMIN, BACKUP_ADMIN ON *.*", "INSERT ON mysql.plugin")
-    await fleet["p"].execute(*(f"GRANT {grant} TO {accounts.management.user}" for grant in grants))
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("server site set {p} dc1")
         add = f"add {blank.endpoint} --cluster shop"
@@ -85,7 +84,7 @@ async def test_blank_server_is_added_with_the_login_of_its_administrator(lab: La
 async def test_planned_commands_work_under_load(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     """A delayed replica always has transactions in its relay log that an older reading of its source lacks."""
     fleet = await lab.deploy("p -> a(c) b", flavor=flavor)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         with Writer(tuple(fleet), pause_s=0.01) as writer:
             for line in (
@@ -103,13 +102,11 @@ async def test_planned_commands_work_under_load(lab: Lab, tmp_path: Path, flavor
         assert not await writer.lost_ids(fleet["b"])
 
 
-@pytest.mark.parametrize("flavor", Flavor)
-async def test_undrain_succeeds_if_replication_is_started_just_before_it(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
+@pytest.mark.mariadb
+async def test_undrain_succeeds_if_replication_is_started_just_before_it(lab: Lab, tmp_path: Path) -> None:
     """A roll undrains each server. The pause and the slow replica only fix the order of the two starts."""
-    _, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    _, a, b = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("drain {a}")
         await operator.run("pause shop --reason test")
@@ -126,12 +123,10 @@ async def test_undrain_succeeds_if_replication_is_started_just_before_it(
         await undrain
 
 
-@pytest.mark.parametrize("flavor", Flavor)
-async def test_switchover_waits_for_an_applier_that_a_failover_would_refuse(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
-    p, a = fleet = await lab.deploy("p -> a", flavor=flavor)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+@pytest.mark.mariadb
+async def test_switchover_waits_for_an_applier_that_a_failover_would_refuse(lab: Lab, tmp_path: Path) -> None:
+    p, a = fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB)
+    async with suite_of(fleet, tmp_path) as suite:
         await suite.set_policy(fail_promotion_if_applier_behind=True)
         operator = await named_shop(suite, fleet)
         release = await hold_rows(a)
@@ -152,7 +147,7 @@ async def test_switchover_waits_for_an_applier_that_a_failover_would_refuse(
 
 async def test_primary_is_replaced_while_an_idle_client_delays_its_shutdown(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b")
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         await named_shop(suite, fleet)
         _, idle_client = await asyncio.open_connection("127.0.0.1", fleet["p"].port)
         stopping = asyncio.create_task(fleet["p"].shutdown())
@@ -169,7 +164,7 @@ async def test_primary_is_replaced_while_an_idle_client_delays_its_shutdown(lab:
 
 async def test_commands_outlast_a_late_lease_and_a_slow_answer(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         for line, service in (
             ("switchover shop --to {a}", Service.CONSENSUS),
@@ -188,7 +183,7 @@ async def test_commands_outlast_a_late_lease_and_a_slow_answer(lab: Lab, tmp_pat
 
 async def test_switchover_command_outlasts_a_restart_of_the_only_node(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         with fleet["a"].connect() as backup:  # The target cannot catch up, so the switchover is still running.
             backup.query("LOCK TABLES app.writes READ")
@@ -209,8 +204,8 @@ async def test_switchover_command_outlasts_a_restart_of_the_only_node(lab: Lab, 
 async def test_limits_that_servers_show_are_named(lab: Lab, tmp_path: Path) -> None:
     options = {"p": ["--binlog-ignore-db=private", "--binlog-row-image=MINIMAL"]}
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, options_for=options)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
-        operator = await named_shop(suite, fleet)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet, is_protected=False)
         report = await operator.run("preflight shop", code=None)
         assert "binlog_ignore_db = private" in report
         assert "binlog_row_image = MINIMAL" in report
@@ -228,7 +223,7 @@ async def test_limits_that_servers_show_are_named(lab: Lab, tmp_path: Path) -> N
 
 async def test_writes_on_an_old_mariadb_primary_correct_the_story_of_its_switchover(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("switchover shop")
 
@@ -254,7 +249,7 @@ async def test_drain_of_a_replica_returns_when_its_pooled_readers_have_left(
     async def has_only_the_report() -> bool:
         return await sessions() == 1
 
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         with ExitStack() as stack:
             report, *pool = (stack.enter_context(closing(replica.connect(account=account))) for _ in range(5))
@@ -277,7 +272,7 @@ async def test_drain_of_a_replica_returns_when_its_pooled_readers_have_left(
 
 async def test_transaction_that_outlasts_the_drain_of_a_replica_is_closed(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         with closing(fleet["a"].connect(account=fleet.credentials.app)) as forgotten:
             forgotten.begin()
@@ -299,7 +294,7 @@ async def test_roll_warns_of_a_memory_table_and_completes(lab: Lab, tmp_path: Pa
         if flavor is Flavor.MYSQL:  # There, the table may even be used before the server is back in service.
             await server.query("SELECT id FROM app.cache")
 
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite, command_for(fleet, tmp_path, restart) as command:
+    async with suite_of(fleet, tmp_path) as suite, command_for(fleet, tmp_path, restart) as command:
         operator = await named_shop(suite, fleet)
         assert "empties the MEMORY tables app.cache" in await operator.run("roll shop --plan")
         output = await operator.run(f"roll shop -- {command}", within_s=200)

@@ -2,6 +2,7 @@
 
 import json
 import uuid
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -39,6 +40,7 @@ async def test_everyday_requests_state_their_cost_and_their_true_result(
 ) -> None:
     async with protected("p -> a b", flavor, tmp_path) as (suite, fleet):
         p, a, b = fleet
+        await suite.set_policy(durability=Durability.STRICT, degrade_after=timedelta(seconds=5))  # Plans name these.
         cluster_id = (await suite.node(1).health()).clusters[0].cluster_id
         with subtests.test("a move of the spare semi-sync replica"):
             plan = await shown(suite, f"server relocate {b.endpoint} --below {a.endpoint} --plan")
@@ -87,7 +89,8 @@ async def test_lost_transactions_are_counted_before_they_are_given_up(
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r", flavor=flavor)
         p, r = fleet
-        async with managed(fleet, tmp_path) as suite:
+        # Not the default: the failover must lose writes.
+        async with managed(fleet, tmp_path, asynchronous=True) as suite:
             await suite.set_policy(durability=Durability.ASYNC)
             await r.execute("STOP REPLICA IO_THREAD")
             for number in range(100, 172):

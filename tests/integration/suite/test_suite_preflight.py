@@ -40,6 +40,7 @@ async def test_mysql_keeps_the_applied_settings_in_a_restart(lab: Lab, tmp_path:
         await server.start(persisted=True)
         assert await is_read_only(server)
 
+    # Not the default: it would correct these settings by itself.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite, command_for(fleet, tmp_path, restart) as command:
         operator = await named_shop(suite, fleet)
         assert await problems(operator) >= {"not-ready", "connect-retry-count", "super-read-only", "read-only-at-start"}
@@ -67,6 +68,7 @@ async def test_strict_mariadb_is_healthy_only_with_the_printed_option_file(lab: 
         await server.shutdown()
         await server.start(*(f"--{name}={value}" for name, value in options))
 
+    # Not the default: it would correct these settings by itself.
     async with (
         suite_of(fleet, tmp_path, asynchronous=True, records_starts=False) as suite,
         command_for(fleet, tmp_path, restart) as command,

@@ -21,6 +21,7 @@ from lab.nodes.agent import agent_of, reports
 from lab.nodes.command_line import primacy
 from lab.nodes.consensus_group import STEADY
 from lab.nodes.forked import REPOSITORY
+from lab.nodes.outcome import protect
 from lab.nodes.suite import Suite, SuiteNode
 from lab.ports import ports_in_a_row
 from lab.replication import execute_unlogged
@@ -131,11 +132,9 @@ async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous:
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(tmp_path)),
     }
-    async with Suite(
-        fleet, tmp_path / "suite", seeds=fleet.endpoints, settings=settings, checkout=previous, asynchronous=True
-    ) as suite:
+    async with Suite(fleet, tmp_path / "suite", seeds=fleet.endpoints, settings=settings, checkout=previous) as suite:
         first, second, third = suite.nodes
-        await suite.settled(fleet, within=_WITHIN_S)
+        await protect(suite, fleet, within=_WITHIN_S)
         await run(first, f"cluster name set {fleet.primary.endpoint} shop")
         await run(first, f"switchover shop --to {fleet['a'].endpoint}")
         await skip_transaction(first, fleet["a"], drifted)

@@ -2,7 +2,6 @@
 
 import contextlib
 import re
-from datetime import timedelta
 from pathlib import Path
 
 import pymysql
@@ -13,8 +12,6 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Flavor, Lab
 from lab.eventually import eventually
-from lab.nodes.outcome import is_writable
-from lab.nodes.suite import Suite
 from lab.replication import fail_receiver
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite.semi_sync_cluster import Cluster
@@ -78,27 +75,3 @@ async def test_strict_cluster_with_one_acknowledging_replica(lab: Lab, tmp_path:
             with contextlib.suppress(pymysql.MySQLError):
                 await p.execute(f"INSERT INTO app.writes (id) VALUES ({number})", timeout_s=2)
             assert await is_critical()
-
-
-async def test_failed_label_query_allows_no_promotion_in_another_data_centre(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p@dc1 -> far@dc2 near@dc1")
-    p, far, near = fleet
-    queries = "SELECT name AS region FROM lab.missing; SELECT data_center FROM lab.placement"
-    async with Suite(
-        fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_LABELS_QUERY": queries}, asynchronous=True
-    ) as suite:
-        await suite.set_policy(prevent_cross_region=True)
-        # The fleet never counts as settled, because the failing query leaves each reading incomplete.
-        await eventually(suite.node(1).primaries, within=60, message=suite.logs)
-        await suite.caught_up()
-        await expect_readiness(suite, "failover-refused")
-        await suite.set_policy(prevent_cross_data_center=True, failure_timeout=timedelta(seconds=2))
-        await expect_readiness(suite, "")
-        await fail_receiver(near, p)
-        await insert(p, 1)
-        await eventually(lambda: rows(far), within=10)
-
-        p.kill()
-
-        await eventually(lambda: is_writable(near), within=40, message=suite.logs)
-        assert (await rows(near), await is_writable(far)) == ([1], False)

@@ -89,9 +89,7 @@ async def _taken_over(lab: Lab, directory: Path) -> AsyncIterator[_Shop]:
         }
         settings["PRIMACY_ALL_MYSQL_REPLICATION_USER"] = account.user
         settings["PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE"] = str(account.password_file(directory))
-        suite = await stack.enter_async_context(
-            Suite(fleet, directory / "suite", nodes=1, settings=settings, asynchronous=True)
-        )
+        suite = await stack.enter_async_context(Suite(fleet, directory / "suite", nodes=1, settings=settings))
         yield _Shop(fleet, suite, await named_shop(suite, fleet), proxysql, links)
 
 

@@ -15,6 +15,7 @@ from lab import Flavor, Fleet, Lab
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority
 from lab.nodes.operator import named_shop, suite_of
+from lab.nodes.outcome import protect
 from lab.nodes.receivers import message_receiver
 from lab.nodes.suite import Suite, SuiteNode
 from lab.writer import Writer
@@ -79,6 +80,7 @@ async def test_obstacles_to_a_failover_show_on_every_node(lab: Lab, tmp_path: Pa
     messages, watched = list[dict[str, Any]](), pb.GetHealthResponse()
     async with message_receiver(messages) as inbox:
         settings = {"PRIMACY_RECOVERY_NOTIFY": f'["severity=critical json://127.0.0.1:{inbox}"]'}
+        # Not the default: the loss rule and the cooldown must refuse a failover.
         async with (
             Suite(fleet, tmp_path, nodes=2, settings=settings, asynchronous=True) as suite,
             asyncio.TaskGroup() as tasks,
@@ -162,7 +164,7 @@ async def test_connected_channel_without_tls_is_reported_once_its_source_require
     p, a = fleet = await lab.deploy("p -> a", flavor=flavor)
     settings = {"PRIMACY_ALL_MYSQL_TLS": "required"} if flavor is Flavor.MYSQL else {}
     await p.execute(statement.format(user=fleet.credentials.replication.user))
-    async with Suite(fleet, tmp_path, nodes=1, settings=settings, asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings=settings) as suite:
         condition = (await expect_readiness(suite, "replication-tls-required")).conditions[-1]
         assert key_from_proto(condition.instance).port == a.port
         if flavor is Flavor.MYSQL:
@@ -175,7 +177,7 @@ async def test_events_move_with_the_primary_or_are_reported_before(lab: Lab, fla
     p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
     await p.execute("CREATE DEFINER = app EVENT app.nightly ON SCHEDULE EVERY 1 DAY DO DO 1")
     await fleet.caught_up()
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         if flavor is Flavor.MYSQL or not Dialect.of_session(p.version).super_covers_parts:  # Else SUPER suffices.
             condition = (await expect_readiness(suite, "events-would-stop")).conditions[-1]
@@ -200,7 +202,8 @@ async def test_replica_without_an_event_scheduler_is_reported(lab: Lab, flavor: 
     )
     await a.execute("SET GLOBAL event_scheduler = OFF")
     await fleet.caught_up()
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
+        await protect(suite, fleet)
         assert "event_scheduler" in (await expect_readiness(suite, "events-would-stop")).conditions[-1].evidence
         await a.execute("SET GLOBAL event_scheduler = ON")
         await expect_readiness(suite, "")
@@ -212,7 +215,7 @@ async def test_events_that_a_promotion_left_disabled_are_reported_until_they_run
     create = "CREATE DEFINER = app EVENT app.{} ON SCHEDULE EVERY 1 DAY {} DO DO 1"
     await p.execute(create.format("nightly", "ENABLE"), create.format("retired", "DISABLE"))
     await fleet.caught_up()
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         grant = (await expect_readiness(suite, "events-would-stop")).conditions[-1].advice
         with Writer(tuple(fleet), pause_s=0.05):
@@ -233,7 +236,7 @@ async def test_disabled_event_stays_disabled_after_its_primary_is_retired(lab: L
     await fleet.permit(Task.MOVE_EVENTS)
     await p.execute("CREATE DEFINER = app EVENT app.unused ON SCHEDULE EVERY 1 DAY DISABLE DO DO 1")
     await fleet.caught_up()
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("switchover shop --to {a}")
         await operator.run("retire {p}")

@@ -19,7 +19,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import Operator
-from lab.nodes.outcome import is_strict_in_force
+from lab.nodes.outcome import await_proof, await_protection, is_strict_in_force, protect
 from lab.nodes.suite import Suite
 from lab.replication import executed_gtids, has_received_all, is_replicating
 from lab.supervised import supervised
@@ -94,8 +94,8 @@ async def delayed_replica(flavor: Flavor, directory: Path, delay: str) -> AsyncI
         p, r = fleet
         await insert(p, 1)
         await fleet.caught_up()
-        async with Suite(fleet, directory, nodes=1, asynchronous=True) as suite:
-            await suite.settled(fleet)
+        async with Suite(fleet, directory, nodes=1) as suite:
+            await protect(suite, fleet)
             assert (result := await run(suite, f"server replication delay {r.endpoint} {delay}")).code == 0, result.err
             yield suite, fleet
 
@@ -173,7 +173,8 @@ async def test_blank_server_is_cloned_from_the_primary_unless_its_commits_wait(t
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r", semi_sync=True, options=("--rpl-semi-sync-source-timeout=86400000",))
         (p, r), (blank,) = fleet, await lab.deploy("blank")
-        async with managed(fleet, tmp_path, blank) as suite:
+        # Not the default: this is about semi-sync that an operator has set up.
+        async with managed(fleet, tmp_path, blank, asynchronous=True) as suite:
             await suite.discover(blank)
             rebuild = f"server rebuild {blank.endpoint} --cluster {p.endpoint}"
             await start(suite, rebuild)
@@ -219,6 +220,7 @@ async def test_slow_copy_yields_to_a_failover_and_can_be_repeated(tmp_path: Path
                 return any("copied" in recovery.steps[-1].outcome for recovery in await suite.node(1).recoveries())
 
             await eventually(shows_progress, within=40, message=suite.logs)
+            await await_proof(suite)  # The server that is erased may have acknowledged the last commits.
             p.kill()
             assert key_from_proto((await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor).port == r1.port
             await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_CANCELLED)
@@ -265,7 +267,10 @@ async def test_replica_that_is_broken_at_first_sight_is_rebuilt(tmp_path: Path) 
 async def test_withheld_privileges_are_reported_before_anything_is_changed(tmp_path: Path) -> None:
     async with Lab() as lab:
         p, r = fleet = await lab.deploy("p -> r")
-        async with managed(fleet, tmp_path, withheld="REVOKE CLONE_ADMIN, BACKUP_ADMIN ON *.* FROM primacy") as suite:
+        # Not the default: it would install plugins.
+        async with managed(
+            fleet, tmp_path, withheld="REVOKE CLONE_ADMIN, BACKUP_ADMIN ON *.* FROM primacy", asynchronous=True
+        ) as suite:
 
             async def is_announced() -> bool:
                 return "a rebuild would fail" in (await run(suite, "status")).out
@@ -510,6 +515,7 @@ async def test_single_server_gets_its_first_replica(flavor: Flavor, tmp_path: Pa
 
             await insert(p, 2)
             await eventually(lambda: has_rows(blank, 1, 2), within=10)
+            await await_protection(suite)
             await eventually(lambda: is_healthy(suite), within=40)
 
 
@@ -533,7 +539,8 @@ async def test_mariadb_replica_whose_applier_waits_for_semi_sync_is_rebuilt(lab:
     p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
     waiting = "SELECT ID FROM information_schema.processlist WHERE STATE = 'Waiting for semi-sync ACK from slave'"
     await r1.execute("SET GLOBAL rpl_semi_sync_master_timeout = 60000, GLOBAL rpl_semi_sync_slave_enabled = ON")
-    async with managed(fleet, tmp_path) as suite:
+    # Not the default: this is about semi-sync that an operator has set up.
+    async with managed(fleet, tmp_path, asynchronous=True) as suite:
 
         async def is_read() -> bool:
             servers = (await suite.node(1).instances()).values()
@@ -585,8 +592,8 @@ async def test_failed_check_changes_nothing_and_failed_hook_that_wrote_needs_a_r
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(tmp_path)),
         "PRIMACY_RECOVERY_HOOKS": json.dumps({"rebuild": [hook]}),
     }
-    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
+        await protect(suite, fleet)
 
         async def is_reported() -> bool:
             return "ssh-key" in (await suite.node(1).health()).clusters[0].rebuild_obstacle

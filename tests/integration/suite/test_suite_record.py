@@ -21,7 +21,7 @@ FLAVORS = pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: fla
 @FLAVORS
 async def test_resume_records_what_was_done_by_hand_during_a_pause(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("pause shop --reason upgrade")
         assert "paused by" in await operator.run("topology shop")
@@ -34,7 +34,7 @@ async def test_resume_records_what_was_done_by_hand_during_a_pause(lab: Lab, tmp
         await promote_by_hand(fleet["a"])
         assert "take writes" in await operator.run("resume shop", code=1)
         await fleet["p"].execute("SET GLOBAL read_only = ON")
-        assert not await suite.node(1).recoveries()
+        assert not await suite.node(1).repairs()
 
         assert f"{fleet['a'].endpoint} replaces {fleet['p'].endpoint}" in await operator.run("resume shop")
         await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica"})
@@ -45,6 +45,7 @@ async def test_resume_records_what_was_done_by_hand_during_a_pause(lab: Lab, tmp
 @FLAVORS
 async def test_adoption_states_the_loss_and_fences_the_primary(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor)
+    # Not the default: beside a rival, the primary would not acknowledge the write that is lost.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await promote_by_hand(fleet["a"])
@@ -67,7 +68,7 @@ async def test_adoption_states_the_loss_and_fences_the_primary(lab: Lab, tmp_pat
 
 async def test_split_keeps_both_branches_also_after_a_restart(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a(c) b")
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         assert "has the source" in await operator.run("cluster split {a} --name archive", code=1)
         await promote_by_hand(fleet["a"])
@@ -89,12 +90,12 @@ async def test_split_keeps_both_branches_also_after_a_restart(lab: Lab, tmp_path
         await operator.await_roles("shop", {"p": "primary", "b": "replica"})
         await operator.await_roles("archive", {"a": "primary", "c": "replica"})
         assert not await is_read_only(fleet["a"])
-        assert not await node.recoveries()
+        assert not await node.repairs()
 
 
 async def test_forgotten_former_primary_with_a_replica_is_split_off_as_advised(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b c")
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await operator.run("switchover shop --to {a} --reason shard")
         await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica", "c": "replica"})
@@ -121,9 +122,8 @@ async def test_forgotten_former_primary_with_a_replica_is_split_off_as_advised(l
 
 async def test_forgotten_seed_stays_forgotten_and_a_cluster_can_return(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b c", semi_sync=True)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
-        await operator.run("policy set shop --durability strict --reason test")  # It returns once that is in force.
         assert "still replicates from" in await operator.run("server forget {c}", code=1)
         assert "is the primary" in await operator.run("server forget {p}", code=1)
 
@@ -144,7 +144,7 @@ async def test_forgotten_seed_stays_forgotten_and_a_cluster_can_return(lab: Lab,
 @FLAVORS
 async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await operator.run("cluster partner set {a}")
         await replicate(fleet["p"], fleet["a"])

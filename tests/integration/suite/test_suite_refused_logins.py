@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 
 from lab import Flavor, Lab
-from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, suite_of
 from lab.nodes.outcome import assert_failed_over
@@ -70,8 +69,7 @@ async def test_advice_ends_the_second_writer_that_a_reinstalled_former_primary_i
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1")
         former, successor = fleet
-        await fleet.primary.execute(*rebuild_grants(fleet.credentials))
-        async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+        async with suite_of(fleet, tmp_path) as suite:
             operator = await named_shop(suite, fleet)
 
             async def is_pinned() -> bool:

@@ -65,7 +65,7 @@ async def test_missing_grant_is_advised_on_the_primary(
     else:
         await execute_unlogged(a, revoke)
     async with suite_of(fleet, tmp_path) as suite:
-        operator = await named_shop(suite, fleet)
+        operator = await named_shop(suite, fleet, is_protected=False)
         (grant,) = steps_of(await await_story(operator, "lacks RELOAD", "GRANT RELOAD"))
         assert isinstance(grant, RunSql)
         assert str(grant.instance) == p.endpoint

@@ -37,9 +37,8 @@ async def test_primary_needs_no_manager_after_the_commands_of_the_page(
 ) -> None:
     p, a, retired = fleet = await lab.deploy("p -> a retired", flavor=flavor, semi_sync=True)
     dry_run, forget = re.findall(r"^primacy (cluster .*)$", _PAGE, re.MULTILINE)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        await operator.run(_STRICT, within_s=90)
         assert "check its option file" in await operator.run("retire {retired} --undo-settings", within_s=90)
         assert f"commits on {p.endpoint} wait without a timeout" in await operator.run(dry_run)
         assert f"undone on {p.endpoint}" in await operator.run(forget)
@@ -59,7 +58,7 @@ async def test_undo_completes_the_commits_that_wait_for_a_dead_replica(
 ) -> None:
     p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
     waiting = "SELECT 1 FROM information_schema.processlist WHERE STATE LIKE '%semi-sync ACK%'"
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run(_STRICT, within_s=90)
         a.kill()
@@ -71,7 +70,7 @@ async def test_undo_completes_the_commits_that_wait_for_a_dead_replica(
 
 async def test_settings_are_kept_unless_asked_and_can_be_undone_by_sql(lab: Lab, tmp_path: Path) -> None:
     p, a = fleet = await lab.deploy("p -> a", semi_sync=True)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run(_STRICT, within_s=90)
         a.kill()

@@ -15,7 +15,6 @@ from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Flavor, Fleet, Lab, LabInstance
-from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.agent import agent_of, reports
 from lab.nodes.operator import Operator, named_shop, suite_of
@@ -130,9 +129,7 @@ async def shop_of(
     """Yield a cluster whose MariaDB servers start without semi-sync, as they do without primacy's option file."""
     options = [] if starts_writable else ["--read-only=ON"]
     fleet = await lab.deploy(topology, flavor=flavor, semi_sync=flavor is Flavor.MYSQL, options=options)
-    await fleet["p"].execute(
-        "SET GLOBAL read_only = OFF", *rebuild_grants(fleet.credentials) if flavor is Flavor.MYSQL else ()
-    )
+    await fleet["p"].execute("SET GLOBAL read_only = OFF")
     async with suite_of(fleet, directory, records_starts=records_starts) as suite:
         shop = await make_strict(fleet, suite, policy, may_fail_over=records_starts)
         async with shop.writing():

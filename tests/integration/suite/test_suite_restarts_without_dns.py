@@ -81,6 +81,7 @@ async def named_cluster(directory: Path, flavor: Flavor, topology: str) -> Async
                 f"{change} TO {source}_HOST = 'p.test', {source}_HEARTBEAT_PERIOD = {HEARTBEAT_S}",
                 "START REPLICA",
             )
+        # Not the default: the scenarios set a durability while DNS fails.
         async with suite_of(fleet, directory, list(map(endpoint_of, fleet)), asynchronous=True) as suite:
             cluster = Cluster(fleet, suite, dns)
             await cluster.until(suite.node(1).primaries)

@@ -38,6 +38,7 @@ async def test_primary_that_returns_empty_after_a_failover_is_fenced_and_replace
 ) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor)
     p, a, b = fleet
+    # Not the default: the cooldown blocks only a failover that may lose writes.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("server rule set {a} prefer")
@@ -69,7 +70,7 @@ async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
 ) -> None:
     fleet, other = await lab.deploy("p -> a b", flavor=flavor), await lab.deploy("q -> c", flavor=flavor)
     p = fleet.primary
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("switchover shop --to {a}")
         await wipe(p, lab)
@@ -97,7 +98,7 @@ async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
 async def test_closed_writes_are_no_alarm_and_outlast_a_failover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor)
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("server rule set {a} prefer")
         await insert(p, 1)

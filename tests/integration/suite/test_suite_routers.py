@@ -31,7 +31,7 @@ def _suite(fleet: Fleet, directory: Path, nodes: int = 1, **settings: str) -> Su
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
     }
-    return Suite(fleet, directory / "suite", nodes=nodes, settings=settings, asynchronous=True)
+    return Suite(fleet, directory / "suite", nodes=nodes, settings=settings)
 
 
 async def _output(operator: Operator, line: str, code: int) -> str:
@@ -104,8 +104,8 @@ async def test_haproxy_with_a_revoked_token_prevents_planned_promotions_until_it
 async def test_replica_that_haproxy_cannot_reach_is_promoted_only_by_force(
     lab: Lab, tmp_path: Path, flavor: Flavor, source: PackageSource
 ) -> None:
-    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, behind_proxies=True)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, behind_proxies=True, semi_sync=True)
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("server rule set {r1} prefer --reason test")
         async with haproxy_of(suite, fleet, source) as (proxy, cluster, _):
@@ -131,7 +131,7 @@ async def test_replica_that_haproxy_cannot_reach_is_promoted_only_by_force(
 @pytest.mark.mysql
 async def test_haproxy_that_hangs_prevents_a_switchover_but_not_that_of_a_shutdown(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1")
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         async with haproxy_of(suite, fleet) as (proxy, cluster, port):
             await _await_route(proxy, cluster, fleet["p"])

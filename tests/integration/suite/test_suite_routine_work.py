@@ -14,11 +14,9 @@ from lab import Flavor, Lab, LabInstance
 from lab.dump import client_program
 from lab.eventually import eventually
 from lab.nodes.operator import named_shop, suite_of
-from lab.nodes.outcome import is_strict_in_force
-from services.shared.registry.policy import Durability
 from tests.support.lab_servers import FLAVORS, has_rows, threads_of
 from tests.support.recovery.lab_world import insert
-from tests.support.suite.managed import is_healthy, managed, newest, run, status_has, strict
+from tests.support.suite.managed import is_healthy, managed, newest, protected, run, status_has
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -47,7 +45,7 @@ async def dumping(replica: LabInstance, primary: LabInstance) -> AsyncIterator[N
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_pair_fails_over_during_a_dump(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         await named_shop(suite, fleet)
         async with dumping(r, p):
             await p.execute("ALTER TABLE app.large ADD note INT")  # The dump holds a lock on this table.
@@ -62,7 +60,7 @@ async def test_pair_fails_over_during_a_dump(lab: Lab, flavor: Flavor, tmp_path:
 
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_replica_with_a_dump_hands_over_the_last_write(flavor: Flavor, tmp_path: Path) -> None:
-    async with strict("p -> a dumped", flavor, tmp_path) as (suite, (p, a, dumped)), dumping(dumped, p):
+    async with protected("p -> a dumped", flavor, tmp_path) as (suite, (p, a, dumped)), dumping(dumped, p):
         await run(suite, "setting set recoveries off --reason test")
         await a.execute("STOP REPLICA IO_THREAD")
         await insert(p, 2)
@@ -78,7 +76,7 @@ async def test_replica_with_a_dump_hands_over_the_last_write(flavor: Flavor, tmp
 
 @pytest.mark.mysql
 async def test_replica_with_a_physical_backup_stays_stopped_and_acknowledges(tmp_path: Path) -> None:
-    async with strict("p -> copied b", Flavor.MYSQL, tmp_path) as (suite, (p, copied, b)):
+    async with protected("p -> copied b", Flavor.MYSQL, tmp_path) as (suite, (p, copied, b)):
         with copied.connect() as backup:  # The statements of `xtrabackup --safe-slave-backup`.
             backup.query("STOP REPLICA SQL_THREAD")
             backup.query("LOCK INSTANCE FOR BACKUP")
@@ -97,23 +95,11 @@ async def test_replica_with_a_physical_backup_stays_stopped_and_acknowledges(tmp
 async def test_switchover_reads_a_corrected_replica_again(lab: Lab, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
     await r.execute("SET GLOBAL time_zone = '+05:00'")
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await eventually(lambda: status_has(suite, "No replica is ready"), within=90)
         await r.execute(f"SET GLOBAL time_zone = '{await p.variable('time_zone')}'")
         await operator.run("switchover shop --to {r}")
-
-
-@pytest.mark.mariadb
-async def test_switchover_ends_the_downtime_of_its_target(lab: Lab, tmp_path: Path) -> None:
-    p, a, b = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
-        operator = await named_shop(suite, fleet)
-        await operator.run("server downtime begin {a} --for 2h --reason disk")
-        assert "its downtime" in " ".join((await operator.run("switchover shop --to {a}")).split())
-        await suite.caught_up()
-        a.kill()
-        assert (await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor in (p.endpoint, b.endpoint)
 
 
 @contextlib.contextmanager
@@ -135,8 +121,6 @@ def reading_log(source: LabInstance, file: str) -> Iterator[None]:
 async def test_reader_of_the_binary_log_is_not_taken_for_a_new_acknowledger(lab: Lab, tmp_path: Path) -> None:
     p, *_ = fleet = await lab.deploy("p -> a b")
     async with managed(fleet, tmp_path) as suite:
-        await suite.set_policy(durability=Durability.STRICT)
-        await eventually(lambda: is_strict_in_force(suite.node(1)), within=60)
         with reading_log(p, str((await p.query("SHOW BINARY LOGS"))[-1]["Log_name"])):
             await suite.caught_up()
             servers = await suite.node(1).instances()

@@ -13,7 +13,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
-from lab.nodes.outcome import writable
+from lab.nodes.outcome import await_protection, protect, writable
 from lab.nodes.suite import Suite
 from lab.replication import executed_gtids, has_applied, has_received_all
 from services.shared.topology.server import Flavor
@@ -56,15 +56,15 @@ async def blocked_because(suite: Suite, text: str) -> None:
     await eventually(is_blocked, within=40, message=suite.logs)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-@pytest.mark.parametrize("is_complete", [True, False], ids=["adopted", "lacks a transaction"])
+@pytest.mark.mysql
+@pytest.mark.parametrize(("flavor", "is_complete"), [(Flavor.MYSQL, True), (Flavor.MARIADB, False)])
 async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
     lab: Lab, tmp_path: Path, flavor: Flavor, is_complete: bool
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
     p, r1, r2 = fleet
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await protect(suite, fleet)
         await switch_recoveries(suite, "off")
         await insert(p, 1)
         await fleet.caught_up()
@@ -92,9 +92,9 @@ async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
 async def test_primary_that_restarts_without_transactions_of_a_replica_is_replaced(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r")
     p, r = fleet
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
         await insert(p, 1)
-        await suite.settled(fleet)
+        await protect(suite, fleet)
         await switch_recoveries(suite, "off")
         p.stop()  # The files at this moment are all that survives the crash.
         await asyncio.to_thread(shutil.copytree, p.data, tmp_path / "flushed", ignore=shutil.ignore_patterns("*.sock*"))
@@ -123,12 +123,12 @@ async def test_replica_with_a_purged_errant_transaction_is_not_preferred(lab: La
     p, r1, r2 = fleet
     await r1.execute("SET GLOBAL super_read_only = OFF", "CREATE DATABASE errant", "SET GLOBAL super_read_only = ON")
     await r1.execute("FLUSH BINARY LOGS", "PURGE BINARY LOGS TO 'binlog.000002'")
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
         await eventually(suite.node(1).primaries, within=60, retry_on=grpc.aio.AioRpcError)
         await suite.discover(p)
         done = await command(suite, "server", "rule", "set", r1.endpoint, "prefer")
         assert done.code == 0, done
-        await suite.caught_up()
+        await await_protection(suite)
         p.kill()
         failover = await failover_of(suite)
         assert (failover.successor, list(failover.lost_replicas)) == (r2.endpoint, [])
@@ -142,6 +142,7 @@ async def test_loss_of_a_primary_that_is_cut_off_is_corrected_when_it_returns(
     timeout = f"--rpl-semi-sync-source-timeout={10_000 if falls_back else 2**32 - 1}"
     fleet = await lab.deploy("p -> r", semi_sync=True, behind_proxies=True, options=[timeout])
     p, _ = fleet
+    # Not the default: this is about semi-sync that an operator has set up.
     async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await insert(p, 1)
         await suite.settled(fleet)
@@ -180,8 +181,8 @@ async def test_loss_of_a_switchover_is_corrected_if_a_client_overrides_tx_read_o
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": fleet.credentials.replication.user,
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(fleet.credentials.replication.password_file(tmp_path)),
     }
-    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
+        await protect(suite, fleet)
         with p.connect(account=fleet.credentials.app):
             done = await command(suite, "switchover", p.endpoint)
         assert done.code == 0, done

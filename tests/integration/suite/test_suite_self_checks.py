@@ -25,7 +25,7 @@ def files(directory: Path, pattern: str) -> list[Path]:
 async def test_preflight_and_status_name_the_file_of_a_wrong_password(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a", flavor=flavor)
     accounts = fleet.credentials
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         for account in (accounts.management, accounts.replication, accounts.reader):
             (file,) = files(tmp_path, f"{account.user}.password")
@@ -42,7 +42,7 @@ async def test_preflight_and_status_name_the_file_of_a_wrong_password(lab: Lab, 
 
 async def test_node_sets_damaged_caches_aside_and_fails_over(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         node.kill()
         for file in (*files(tmp_path, "discovery.db*"), *files(tmp_path, "analysis.db*")):
@@ -66,9 +66,7 @@ async def test_separate_disk_of_consensus_is_reported_before_it_is_full(lab: Lab
             raise MissingPrerequisite("mounting a file system needs root")
         (file := tmp_path / "primacy.toml").write_text(f'[consensus]\nstore_url = "sqlite:///{disk}/consensus.db"\n')
         fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB)
-        async with Suite(
-            fleet, tmp_path / "suite", nodes=1, settings={CONFIG_VARIABLE: str(file)}, asynchronous=True
-        ) as suite:
+        async with Suite(fleet, tmp_path / "suite", nodes=1, settings={CONFIG_VARIABLE: str(file)}) as suite:
             operator = await named_shop(suite, fleet)
 
             async def is_reported(expected: bool) -> bool:

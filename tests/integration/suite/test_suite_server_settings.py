@@ -9,7 +9,7 @@ import pytest
 
 from lab import Flavor, Lab, LabInstance
 from lab.nodes.operator import Operator
-from lab.nodes.outcome import ENDED_WELL, ended_recovery, writable
+from lab.nodes.outcome import ENDED_WELL, ended_recovery, protect, writable
 from lab.nodes.suite import Suite
 from services.discovery.core.model import ProbeDepth, ProbeFailure
 from services.discovery.probe.operator_queries import OperatorQueries
@@ -61,9 +61,9 @@ async def test_defaults_of_sessions_do_not_matter(lab: Lab, tmp_path: Path, flav
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": fleet.credentials.replication.user,
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(fleet.credentials.replication.password_file(tmp_path)),
     }
-    async with Suite(fleet, tmp_path, nodes=1, settings=settings, asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings=settings) as suite:
         await suite.set_policy(failure_timeout=timedelta(seconds=2))
-        await suite.settled(fleet)
+        await protect(suite, fleet)
         operator = Operator(suite, fleet)
 
         await operator.run("switchover {p} --to {r1}", within_s=90)

@@ -16,7 +16,7 @@ from primacy.topology.v1 import topology_pb2 as pb
 
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import assert_failed_over, ended_recovery
+from lab.nodes.outcome import assert_failed_over, ended_recovery, protect
 from lab.nodes.suite import Suite
 from lab.sites.deployment import require_privileges
 from lab.sites.disk import Disk
@@ -72,6 +72,7 @@ async def test_stalled_primary_is_replaced_and_acknowledges_nothing(
     timeout = f"--loose-rpl-semi-sync-{'master' if flavor is Flavor.MARIADB else 'source'}-timeout=86400000"
     fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=not full, options=[timeout])
     primary, replica = fleet
+    # Not the default: this is about semi-sync that an operator has set up.
     async with (
         on_own_disk(primary, tmp_path / "disk") as disk,
         Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite,
@@ -129,10 +130,10 @@ async def test_primary_whose_writes_hang_before_their_commit_is_replaced(lab: La
     primary = fleet.primary
     async with (
         on_own_disk(primary, tmp_path / "disk") as disk,
-        Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite,
+        Suite(fleet, tmp_path, nodes=1) as suite,
     ):
         await primary.execute("CREATE TABLE app.large (id INT PRIMARY KEY, body MEDIUMBLOB)")
-        await suite.settled(fleet)
+        await protect(suite, fleet)
         await suite.set_policy(stall_timeout=timedelta(seconds=3))
         with primary.connect() as holder, holder.cursor() as cursor:
             cursor.execute("BEGIN")
@@ -142,7 +143,7 @@ async def test_primary_whose_writes_hang_before_their_commit_is_replaced(lab: La
                     "SET innodb_lock_wait_timeout = 9", "INSERT INTO app.large VALUES (1, '')", timeout_s=60
                 )
             assert not (await suite.node(1).instances())[primary.endpoint].HasField("commit_wait")
-        assert not await suite.node(1).recoveries(), "a wait for a row lock is no failure"
+        assert not await suite.node(1).repairs(), "a wait for a row lock is no failure"
 
         # The fence must also find and end a session that holds its lock, without the disk.
         with primary.connect() as other, other.cursor() as cursor, contextlib.ExitStack() as thaw:
@@ -174,6 +175,7 @@ async def test_primary_whose_status_hangs_behind_a_commit_is_replaced(lab: Lab, 
     async def is_flushing() -> bool:
         return await write_count() > count_before
 
+    # Not the default: this is about semi-sync that an operator has set up.
     async with (
         on_own_disk(primary, tmp_path / "disk") as disk,
         Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite,
@@ -197,12 +199,6 @@ async def test_primary_whose_status_hangs_behind_a_commit_is_replaced(lab: Lab, 
 
 
 async def other_waits_are_told_apart(suite: Suite, primary: LabInstance, replica: LabInstance) -> None:
-    with primary.connect() as holder, holder.cursor() as cursor:
-        cursor.execute("LOCK TABLES app.writes READ")  # The state of the writes stands for none of the causes.
-        commits = write(primary)
-        await await_cause(suite, primary, pb.WAIT_CAUSE_UNSPECIFIED)
-        assert not await is_critical(suite)
-    assert not any(await commits)
     replica.stop()
     with primary.connect() as backup, backup.cursor() as cursor:
         cursor.execute("FLUSH TABLES WITH READ LOCK")

@@ -5,18 +5,19 @@ from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
-import grpc
 import pytest
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, is_read_only, named_shop, promote_by_hand, suite_of
+from lab.nodes.outcome import await_protection, protect
 from lab.writer import Writer
 from services.shared.topology.server import Flavor
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite.waits import commands, status_with
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
+_PROTECTED = "primacy protects the writable cluster, which commits empty transactions there"
 
 
 async def _source_port(server: LabInstance) -> int | None:
@@ -46,11 +47,8 @@ async def _have_equal_checksums(fleet: Fleet) -> bool:
 @pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
 async def test_change_of_region_and_back(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a x(y)", flavor=flavor)
-    await fleet.caught_up()
-    await promote_by_hand(fleet["x"])  # A cluster of its own, as if restored from a backup.
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
-        operator, node = Operator(suite, fleet), suite.node(1)
-        await suite.leader()
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
 
         async def are_published() -> bool:
             return len(await node.primaries()) == 2
@@ -60,13 +58,9 @@ async def test_change_of_region_and_back(lab: Lab, tmp_path: Path, flavor: Flavo
             assert [server.name for server in fleet if not await is_read_only(server)] == [name]
             assert list(await node.primaries()) == [fleet[name].endpoint]
 
-        await eventually(are_published, within=60, retry_on=grpc.aio.AioRpcError)
-        await operator.run("cluster name set {p} shop")
-        await operator.run("cluster name set {x} dr")
-
         with Writer([fleet["p"]], first_id=1_000_000, pause_s=0.02) as writer:
             await _await_writes(writer)
-            assert "replicates from" in await operator.run("cluster standby set dr --of shop")
+            await operator.run("cluster standby set {x} --of shop --name dr")
             await await_primary("p")
             (standby,) = json.loads(await operator.run("cluster standby show dr --output json"))["standbys"]
             assert (standby["primary"], standby.get("problem", "")) == (fleet["x"].endpoint, "")
@@ -97,7 +91,7 @@ async def test_loss_of_a_region_is_accepted_once_under_strict_durability(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
     p, a, x, y = fleet = await lab.deploy("p -> a x(y)", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("cluster standby set {x} --of shop --name dr")
         await operator.run("policy set shop --durability strict --reason test", within_s=90)
@@ -113,6 +107,31 @@ async def test_loss_of_a_region_is_accepted_once_under_strict_durability(
         await insert(x, 2)
         assert (await x.query("SHOW STATUS LIKE 'Rpl_semi_sync_%_yes_tx'"))[0]["Value"] != "0"
         await eventually(partial(_has_rows, y, [1, 2]), within=30)
+
+
+@pytest.mark.parametrize(
+    "starts_read_only",
+    [True, pytest.param(False, marks=pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason=_PROTECTED))],
+)
+async def test_restored_cluster_becomes_a_standby_without_a_rebuild(
+    lab: Lab, tmp_path: Path, starts_read_only: bool
+) -> None:
+    p, _, x, _ = fleet = await lab.deploy("p -> a x(y)")
+    await insert(p, 1)
+    await fleet.caught_up()
+    await promote_by_hand(x)  # A cluster of its own, as if restored from a backup.
+    await x.execute(f"SET GLOBAL read_only = {starts_read_only}")
+    async with suite_of(fleet, tmp_path) as suite:
+        await protect(suite, fleet)
+        if not starts_read_only:
+            await await_protection(suite, x)
+        operator = Operator(suite, fleet)
+        await operator.run("cluster name set {p} shop")
+        await operator.run("cluster name set {x} dr")
+        output = await operator.run("cluster standby set dr --of shop", code=None)
+        if "--rebuild" in output:
+            pytest.fail(output)
+        assert "replicates from" in output
 
 
 async def _has_rows(server: LabInstance, expected: list[int]) -> bool:

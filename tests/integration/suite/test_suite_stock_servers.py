@@ -8,7 +8,6 @@ import pymysql
 import pytest
 
 from lab import Crowd, Flavor
-from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, is_read_only, named_shop, suite_of
 from lab.nodes.outcome import await_protection
@@ -33,11 +32,7 @@ SAFE_IN = {Flavor.MARIADB: {"gtid_strict_mode": "ON"}, Flavor.MYSQL: {"binlog_er
 
 
 async def deploy(lab, flavor, **details):
-    fleet = await lab.deploy("p -> r", flavor=flavor, options=STOCK[flavor], **details)
-    if flavor is Flavor.MYSQL:
-        await fleet["p"].execute(*rebuild_grants(fleet.credentials))
-        await fleet.caught_up()
-    return fleet
+    return await lab.deploy("p -> r", flavor=flavor, options=STOCK[flavor], **details)
 
 
 async def status_with(operator, text):
@@ -89,7 +84,7 @@ async def test_primary_that_may_start_writable_is_replaced_only_after_the_remedy
         p, r = fleet = await lab.deploy("p -> r", version="5.7", options=plugins)
         await r.restart()  # The lab has set `super_read_only` there, which hides how it has started.
     async with suite_of(fleet, tmp_path, records_starts=False) as suite:
-        operator = await named_shop(suite, fleet)
+        operator = await named_shop(suite, fleet, is_protected=False)
         if flavor is Flavor.MYSQL:  # The lab's 5.7.20 is too old for the default.
             await operator.run("policy set shop --durability strict --degrade-after 60s --reason test")
         await await_protection(suite)
@@ -188,7 +183,7 @@ async def test_clusters_that_an_upgrade_changes_are_listed_before_it_is_finished
     p, _ = fleet = await deploy(lab, Flavor.MARIADB)
     settings = {"PRIMACY_CONSENSUS_MAX_GROUP_VERSION": str(GroupVersion.V0_4.value)}
     async with Suite(fleet, tmp_path, nodes=1, settings=settings, records_starts=False) as suite:
-        operator = await named_shop(suite, fleet)
+        operator = await named_shop(suite, fleet, is_protected=False)
 
         async def lists_both_changes():
             output = await operator.run("node raise-version --plan")

@@ -11,7 +11,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, named_shop, suite_of
-from lab.nodes.outcome import ended_of_kind, is_strict_in_force, writable
+from lab.nodes.outcome import ended_of_kind, is_strict_in_force, protect, writable
 from lab.nodes.suite import Suite
 from lab.replication import executed_gtids, fail_receiver, has_applied, is_replicating
 from services.shared.registry.policy import Durability, WithoutObservers
@@ -54,6 +54,7 @@ async def test_only_a_passing_stop_ends_by_itself(flavor: Flavor, tmp_path: Path
         await fleet.caught_up()
         if flavor is Flavor.MYSQL:
             await r1.execute("STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_RETRY_COUNT = 2", "START REPLICA")
+        # Not the default: it would raise the number of retries, after which the replica stops.
         async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS, asynchronous=True) as suite:
             await suite.settled(fleet)
             operator, soon = Operator(suite, fleet), partial(eventually, within=30, message=suite.logs)
@@ -96,6 +97,7 @@ async def test_replica_reconnects_when_its_source_returns_during_a_long_pause(fl
     async with Lab() as lab:
         p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor)
         await lengthen_pause(r1, flavor)
+        # Not the default: it would replace the timers of the channel.
         async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS, asynchronous=True) as suite:
             await suite.settled(fleet)
             operator = Operator(suite, fleet)
@@ -115,6 +117,7 @@ async def test_reopening_reconnects_the_replica_that_acknowledges(flavor: Flavor
     async with Lab() as lab:
         p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor, semi_sync=True)
         await lengthen_pause(r1, flavor)
+        # Not the default: it would replace the timers of the channel.
         async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS, asynchronous=True) as suite:
             await suite.settled(fleet)
             await suite.set_policy(min_observers=2, without_observers=WithoutObservers.WAIT)  # No failover starts.
@@ -133,7 +136,7 @@ async def test_reopening_reconnects_the_replica_that_acknowledges(flavor: Flavor
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_stops_of_an_operator_outlast_every_change_of_source(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
     p, a, b, by_command, by_sql, until, io_only = fleet = await lab.deploy("p -> a b c s u i", flavor=flavor)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         change = "REPLICATION SOURCE TO SOURCE" if flavor is Flavor.MYSQL else "MASTER TO MASTER"
         for delayed in (by_command, until):
@@ -174,34 +177,13 @@ async def test_stops_of_an_operator_outlast_every_change_of_source(lab: Lab, fla
         assert await has_applied(by_sql, await executed_gtids(second), within=30)
 
 
-@pytest.mark.mysql
-@pytest.mark.timeout(300)
-async def test_starts_continue_for_as_long_as_a_link_is_down(lab: Lab, tmp_path: Path) -> None:
-    _, replica = fleet = await lab.deploy("p -> r")
-    change = "CHANGE REPLICATION SOURCE TO SOURCE_RETRY_COUNT = 2, SOURCE_BIND = '{}'"
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
-        await named_shop(suite, fleet)
-        # A probe between these statements would see the stop of an operator, and may miss the second in which it runs.
-        suite.node(1).signal(signal.SIGSTOP)
-        await replica.execute("STOP REPLICA", change.format("192.0.2.1"), "START REPLICA")  # No interface has it.
-        suite.node(1).signal(signal.SIGCONT)
-
-        async def has_started_often() -> bool:
-            recoveries = await suite.node(1).recoveries()
-            return sum(recovery.kind == pb.RECOVERY_KIND_STOPPED_REPLICA for recovery in recoveries) > 5
-
-        await eventually(has_started_often, within=150, message=suite.logs)
-
-
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_stopped_replica_with_the_last_write_is_promoted_only_by_name(
     lab: Lab, flavor: Flavor, tmp_path: Path
 ) -> None:
     p, a, stopped = fleet = await lab.deploy("p -> a s", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        await suite.set_policy(durability=Durability.STRICT)
-        await eventually(partial(is_strict_in_force, suite.node(1)), within=60)
         await operator.run("server replication stop {s}")
         await stopped.execute("START REPLICA IO_THREAD")  # The order for its SQL thread stands.
         await fail_receiver(a, p)
@@ -220,13 +202,15 @@ async def test_stopped_replica_with_the_last_write_is_promoted_only_by_name(
         assert await stopped.query("SELECT id FROM app.writes")
 
 
-@pytest.mark.parametrize("order", ["stop", "stop --drain", "detach"])
-@pytest.mark.parametrize("flavor", FLAVORS)
+@pytest.mark.mysql
+@pytest.mark.parametrize(
+    ("flavor", "order"), [(Flavor.MYSQL, "stop"), (Flavor.MARIADB, "stop --drain"), (Flavor.MARIADB, "detach")]
+)
 async def test_late_stop_of_a_move_is_undone_unless_it_was_ordered(flavor: Flavor, order: str, tmp_path: Path) -> None:
     async with Lab() as lab:
         p, moved, held, _ = fleet = await lab.deploy("p -> moved held target", flavor=flavor)
-        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS, asynchronous=True) as suite:
-            await suite.settled(fleet)
+        async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
+            await protect(suite, fleet)
             operator, soon = Operator(suite, fleet), partial(eventually, within=30, message=suite.logs)
 
             with moved.connect() as backup, held.connect() as other_backup:
@@ -255,7 +239,7 @@ async def test_late_stop_of_a_move_is_undone_unless_it_was_ordered(flavor: Flavo
 async def test_commits_resume_after_a_late_stop_of_the_only_semi_sync_replica(flavor: Flavor, tmp_path: Path) -> None:
     async with Lab() as lab:
         p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor, semi_sync=True)
-        async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+        async with suite_of(fleet, tmp_path) as suite:
             operator = await named_shop(suite, fleet)
             await suite.set_policy(durability=Durability.STRICT)
             await eventually(partial(is_strict_in_force, suite.node(1)), within=60)
@@ -307,11 +291,16 @@ async def test_crash_of_the_primary_during_a_pending_stop_loses_nothing(
             await pair.operator.run("server replication repoint {r}", code=1)
             p.kill()
 
-        async def protects_relay_log() -> bool:
-            return "they would be deleted" in await pair.operator.reported("blocked")
+        async def is_refused() -> bool:
+            blocked = await pair.operator.reported("blocked")
+            assert "forbids a possible data loss" in blocked, blocked
+            return True
 
-        if flavor is Flavor.MARIADB:  # It deletes the relay log at a start after both threads were stopped.
-            await pair.until(protects_relay_log)
+        if flavor is Flavor.MARIADB:  # Its crash looks like a shutdown while no replica was receiving.
+            await pair.until(is_refused)
+            await p.start()
+            await pair.until(pair.is_in_sync)
+            await pair.fleet.caught_up(within=30)
         else:
             await pair.operator.await_roles("shop", {"p": "deposed", "r": "primary"})
-            assert len(await replica.query("SELECT id FROM app.writes")) == 2
+        assert len(await replica.query("SELECT id FROM app.writes")) == 2

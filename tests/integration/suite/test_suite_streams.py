@@ -17,6 +17,7 @@ from primacy.discovery.v1.discovery_pb2 import ListClustersRequest
 from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
+from lab.nodes.outcome import protect
 from lab.nodes.suite import Suite, SuiteNode
 from services.consensus.core.state.registry import TRUST_KINDS
 from services.ctl.client import PRIMARIES
@@ -133,7 +134,9 @@ async def _registry(node: SuiteNode, messages: list[Any]) -> None:
             is_state = changed.HasField("durability_state")
             items = [*(item for item in items if not (is_state and item.HasField("durability_state"))), changed]
         items = [item for item in items if item not in message.removed]
-    for kind in sorted({*registry_pb2.RegistryItem.DESCRIPTOR.fields_by_name} - TRUST_KINDS):
+    for kind in sorted(
+        {*registry_pb2.RegistryItem.DESCRIPTOR.fields_by_name} - TRUST_KINDS - {"cluster_labels"}
+    ):  # These have no list.
         plural = f"{kind}s".replace("cys", "cies")
         listed = await _call(node, f"List{plural.removeprefix('instance_').title().replace('_', '')}")
         _assert_same((getattr(item, kind) for item in items if item.HasField(kind)), getattr(listed, plural))
@@ -177,8 +180,8 @@ def test_no_stream_is_left_out() -> None:
 
 async def test_every_stream_adds_up_to_its_list(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await protect(suite, fleet)
         node, primary, replica = suite.node(1), fleet.primary.endpoint, fleet["r1"].endpoint
 
         async def compare_after(*commands: str) -> None:
@@ -220,8 +223,8 @@ async def test_every_stream_adds_up_to_its_list(lab: Lab, tmp_path: Path) -> Non
 
 async def test_commands_pass_over_a_first_node_that_is_cut_off_or_wiped(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1")
-    async with Suite(fleet, tmp_path, linked=True, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, linked=True) as suite:
+        await protect(suite, fleet)
         leader = await suite.leader()
         first, second = (node for node in suite.nodes if node is not leader)
         nodes, successor = f"{first.node},{second.node},{leader.node}", fleet["r1"].endpoint

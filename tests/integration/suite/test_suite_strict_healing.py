@@ -9,10 +9,9 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Flavor, Lab
 from lab.eventually import eventually
-from lab.nodes.outcome import is_strict_in_force
+from lab.nodes.outcome import is_strict_in_force, protect
 from lab.nodes.suite import Suite
 from lab.supervised import supervised
-from services.shared.registry.policy import Durability
 from tests.support.lab_servers import FLAVORS, has_rows, waiting_commit
 from tests.support.recovery.lab_world import insert
 from tests.support.suite.managed import crash_with_waiting_commit, is_healthy, newest, status_has, strict
@@ -68,7 +67,6 @@ async def test_pair_is_rebuilt_with_its_durability_while_commits_wait(flavor: Fl
 @pytest.mark.mariadb
 async def test_status_reports_in_advance_that_no_copy_is_possible(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
-    async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
-        await suite.settled(fleet)
-        await suite.set_policy(durability=Durability.STRICT)
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await protect(suite, fleet)
         await eventually(lambda: status_has(suite, "may need a rebuild from another server"), within=60)

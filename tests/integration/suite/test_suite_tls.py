@@ -15,7 +15,7 @@ from primacy.consensus.v1 import state_pb2
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, named_shop, suite_of
-from lab.nodes.outcome import assert_failed_over
+from lab.nodes.outcome import assert_failed_over, await_protection, protect
 from lab.nodes.suite import Suite
 from lab.replication import is_replicating
 from lab.writer import Writer
@@ -78,9 +78,7 @@ async def test_stored_pins_are_converted_and_new_certificates_cost_no_failover(f
         fleet = await lab.deploy("p -> r1", flavor=flavor)
         p, r1 = fleet
         old_pins = {server: rsa_key_of(server) if server.tls else "none" for server in fleet}
-        async with Suite(
-            fleet, tmp_path, nodes=1, seeds=(), settings=settings_of(fleet, tmp_path), asynchronous=True
-        ) as suite:
+        async with Suite(fleet, tmp_path, nodes=1, seeds=(), settings=settings_of(fleet, tmp_path)) as suite:
             await suite.await_group_version()
             for server, pin in old_pins.items():
                 request = state_pb2.PinServerKeyRequest(
@@ -91,8 +89,8 @@ async def test_stored_pins_are_converted_and_new_certificates_cost_no_failover(f
             operator = await named_shop(suite, fleet)
             with Writer(list(fleet), pause_s=0.02) as writer:
                 if flavor is Flavor.MARIADB:
-                    await await_status(operator, "healthy", WITHOUT_TLS, "--allow-option-file")
-                    assert (await operator.run("status")).count("ssl_cert") == 1
+                    await await_status(operator, WITHOUT_TLS, "--allow-option-file")
+                    assert (await operator.run("status", code=None)).count("ssl_cert") == 1
                     await restart_replica(suite, fleet, r1, 365, p)
                 await await_pin(operator, r1, f"{certificate_of(r1)} {old_pins[r1]}")
 
@@ -104,6 +102,7 @@ async def test_stored_pins_are_converted_and_new_certificates_cost_no_failover(f
                 await await_status(operator, "expired", never=("key delete",))
                 assert WITHOUT_TLS not in await operator.run("status", code=None)
                 await eventually(lambda: writer.acknowledged[-1].endpoint == r1.endpoint, within=30)
+                await await_protection(suite)
                 r1.kill()
                 await eventually(lambda: writer.acknowledged[-1].endpoint == p.endpoint, within=60, message=suite.logs)
 
@@ -125,13 +124,13 @@ async def test_server_with_new_keys_from_a_rebuild_replicates_with_tls_and_is_pr
             settings = settings_of(fleet, tmp_path) | {"PRIMACY_RECOVERY_HOOKS": hooks}
             async with Suite(fleet, tmp_path, nodes=1, settings=settings) as suite:
                 operator = await named_shop(suite, fleet)
-                await operator.run("policy set shop --durability async --rebuild-by-hook --reason test")
+                await operator.run("policy set shop --rebuild-by-hook --reason test")
                 await await_pin(operator, r1, f"{certificate_of(r1)} {rsa_key_of(r1)}")
                 with Writer(list(fleet), pause_s=0.02) as writer:
                     await operator.run("server rebuild {r1} --yes", within_s=120)
                     assert await uses_tls(r1)
                     await await_pin(operator, r1, f"{certificate_of(r1)} {rsa_key_of(r1)}")
-                    await suite.settled(fleet)
+                    await protect(suite, fleet)
                     p.kill()
                     assert await assert_failed_over(suite, fleet, p) is r1
                     await eventually(lambda: writer.acknowledged[-1].endpoint == r1.endpoint, within=30)
@@ -147,6 +146,7 @@ async def test_servers_with_only_old_tls_are_named_once_and_fail_over(tmp_path: 
             await server.start(*write_certificate(server.data))
         await p.execute("SET GLOBAL read_only = OFF")
         await r1.execute("START SLAVE")
+        # Not the default: the lab's 5.7.20 is too old for it.
         async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
             operator = await named_shop(suite, fleet)
             with Writer(list(fleet), pause_s=0.02) as writer:

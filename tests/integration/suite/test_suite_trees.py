@@ -11,7 +11,6 @@ from lab.nodes.command_line import primacy
 from lab.nodes.outcome import ended_of_kind, ended_recovery, source_of
 from lab.nodes.suite import Suite
 from lab.replication import execute_unlogged
-from services.shared.mysql.privileges import Task
 from tests.support.lab_servers import set_heartbeat
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite.semi_sync_cluster import Cluster
@@ -34,11 +33,9 @@ async def insert_once_writable(server: LabInstance, number: int) -> None:
     await server.execute(f"INSERT INTO app.writes (id) VALUES ({number})", timeout_s=40)
 
 
-async def strict_cluster(lab: Lab, directory: Path, topology: str, flavor: Flavor) -> Cluster:
+async def cluster_of(lab: Lab, directory: Path, topology: str, flavor: Flavor) -> Cluster:
     fleet = await lab.deploy(topology, flavor=flavor)
-    if flavor is Flavor.MYSQL:
-        await fleet.permit(Task.INSTALL_PLUGINS)
-    return Cluster(fleet, directory)
+    return Cluster(fleet, directory, asynchronous=False)
 
 
 def assert_acknowledges_before_promotion(recovery: pb.Recovery, replica: LabInstance) -> None:
@@ -48,11 +45,10 @@ def assert_acknowledges_before_promotion(recovery: pb.Recovery, replica: LabInst
 
 
 async def test_replica_of_the_candidate_acknowledges_after_failover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    cluster = await strict_cluster(lab, tmp_path, "p -> m(leaf)", flavor)
+    cluster = await cluster_of(lab, tmp_path, "p -> m(leaf)", flavor)
     p, m, leaf = cluster.fleet
     async with cluster.suite as suite:
         await cluster.settle()
-        assert (await cluster.set("strict")).code == 0
         await cluster.protected(p, m)
         await insert(p, 1)
 
@@ -68,11 +64,10 @@ async def test_replica_of_the_candidate_acknowledges_after_failover(lab: Lab, tm
 
 async def test_replica_of_the_target_acknowledges_after_switchover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     """The old primary is not started, so only the target's own replica can acknowledge."""
-    cluster = await strict_cluster(lab, tmp_path, "p -> m(leaf)", flavor)
+    cluster = await cluster_of(lab, tmp_path, "p -> m(leaf)", flavor)
     p, m, leaf = cluster.fleet
     async with cluster.suite as suite:
         await cluster.settle()
-        assert (await cluster.set("strict")).code == 0
         await cluster.protected(p, m)
 
         done = await cluster.run("switchover", f"--to={m.endpoint}", "--no-start")
@@ -85,7 +80,7 @@ async def test_replica_of_the_target_acknowledges_after_switchover(lab: Lab, tmp
 async def test_replica_of_the_candidate_stands_in_for_a_sibling_that_cannot_log_in(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
-    cluster = await strict_cluster(lab, tmp_path, "p -> m(leaf) r", flavor)
+    cluster = await cluster_of(lab, tmp_path, "p -> m(leaf) r", flavor)
     p, m, leaf, r = (cluster.fleet[name] for name in ("p", "m", "leaf", "r"))
     await p.execute("CREATE USER only_p IDENTIFIED BY 'secret'", "GRANT REPLICATION SLAVE ON *.* TO only_p")
     await cluster.fleet.caught_up()
@@ -95,7 +90,6 @@ async def test_replica_of_the_candidate_stands_in_for_a_sibling_that_cannot_log_
     await r.execute("STOP REPLICA", login, "START REPLICA")
     async with cluster.suite as suite:
         await cluster.settle()
-        assert (await cluster.set("strict")).code == 0
         await cluster.protected(p, m, r)
         done = await primacy("server", "rule", "set", r.endpoint, "must-not", f"--nodes={suite.node(1).node}")
         assert done.code == 0, done.err
@@ -117,6 +111,7 @@ async def test_only_replica_of_a_hung_intermediate_primary_is_moved(lab: Lab, tm
     net_timeout = f"{'slave' if flavor is Flavor.MARIADB else 'replica'}_net_timeout"
     await leaf.execute(f"SET GLOBAL {net_timeout} = 600")
     await set_heartbeat(leaf, 30)
+    # Not the default: it would replace the timers of the channel.
     async with Suite(fleet, tmp_path, nodes=1, asynchronous=True) as suite:
         await suite.settled(fleet)
 

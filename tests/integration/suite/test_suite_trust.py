@@ -11,7 +11,7 @@ from primacy.consensus.v1 import registry_pb2, state_pb2
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
-from lab.nodes.outcome import assert_failed_over, source_of
+from lab.nodes.outcome import assert_failed_over, await_proof, protect, source_of
 from lab.nodes.suite import Suite
 from lab.proxy import TcpProxy
 from tests.support.hostile_server import reading_replicas
@@ -23,6 +23,7 @@ async def test_only_accepted_servers_get_logins_and_their_keys_stay_pinned(tmp_p
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")
         with reading_replicas(fleet.primary, fleet["r1"], 1) as hostile:
+            # Not the default: a false replica could acknowledge commits, so it would refuse the failover.
             async with Suite(
                 fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_ALLOW_INSTANCES": "[]"}, asynchronous=True
             ) as suite:
@@ -79,9 +80,7 @@ async def test_replicas_at_all_addresses_of_a_mariadb_primary_take_part_in_its_f
         async with TcpProxy(primary.host, primary.port) as network:
             await connect(early, network.host, network.port)
             settings = {"PRIMACY_DISCOVERY_IGNORE_INSTANCES": f'[":{network.port}$"]'}
-            async with Suite(
-                fleet, tmp_path, nodes=1, seeds=fleet.endpoints, settings=settings, asynchronous=True
-            ) as suite:
+            async with Suite(fleet, tmp_path, nodes=1, seeds=fleet.endpoints, settings=settings) as suite:
 
                 async def is_one_cluster(*redirected: LabInstance) -> bool:
                     known = await suite.node(1).instances()
@@ -90,7 +89,7 @@ async def test_replicas_at_all_addresses_of_a_mariadb_primary_take_part_in_its_f
                     assert bool(known[primary.endpoint].other_endpoints) == (alias in redirected)
                     return all(bool(known[replica.endpoint].channels[0].configured_source) for replica in redirected)
 
-                await suite.settled(fleet)
+                await protect(suite, fleet)
                 await eventually(lambda: is_one_cluster(early), within=20)
                 await asyncio.gather(
                     connect(late, network.host, network.port), connect(alias, "localhost", primary.port)
@@ -102,6 +101,7 @@ async def test_replicas_at_all_addresses_of_a_mariadb_primary_take_part_in_its_f
                 suite.node(1).start()
                 await suite.settled(fleet)
                 await eventually(lambda: is_one_cluster(early, late, alias), within=30)
+                await await_proof(suite)
                 primary.kill()
                 await network.cut()
                 successor = await assert_failed_over(suite, fleet, primary)

@@ -8,13 +8,12 @@ import pytest
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, named_shop, suite_of
-from lab.nodes.outcome import assert_failed_over
+from lab.nodes.outcome import assert_failed_over, protect
 from lab.nodes.suite import Suite
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.execute.mysql.claim_locks import build_claim
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.errors import StatementFailed
-from services.shared.mysql.privileges import Task
 from services.shared.topology.key import InstanceKey
 from tests.support.suite.waits import status_with
 
@@ -35,8 +34,7 @@ async def has_other_group(suite: Suite) -> bool:
 async def test_second_group_changes_nothing_and_says_why(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     """The first group is asynchronous, and the default of the second one would switch semi-sync on."""
     fleet = await lab.deploy("p -> a b c", flavor=flavor)
-    if flavor is Flavor.MYSQL:
-        await fleet.permit(Task.INSTALL_PLUGINS)
+    # Not the default: that of the second group must have something to change.
     async with suite_of(fleet, tmp_path, asynchronous=True) as first:
         await named_shop(first, fleet)
         await eventually(lambda: claim_holder(fleet.primary), within=30)
@@ -61,11 +59,11 @@ async def test_second_group_changes_nothing_and_says_why(lab: Lab, tmp_path: Pat
 @pytest.mark.mariadb
 async def test_waiting_group_takes_over_from_one_whose_sessions_are_left_over(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as first:
+    async with suite_of(fleet, tmp_path) as first:
         await named_shop(first, fleet)
         await eventually(lambda: claim_holder(fleet.primary), within=30)
         (tmp_path / "second").mkdir()
-        async with suite_of(fleet, tmp_path / "second", asynchronous=True) as second:
+        async with suite_of(fleet, tmp_path / "second") as second:
             await second.settled(fleet)
             await eventually(lambda: has_other_group(second), within=30, message=second.logs)
 
@@ -83,8 +81,8 @@ async def test_waiting_group_takes_over_from_one_whose_sessions_are_left_over(la
 
 async def test_new_leader_fails_over_beside_the_sessions_of_the_former_one(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b")
-    async with Suite(fleet, tmp_path, seeds=fleet.endpoints, asynchronous=True) as suite:
-        await suite.settled(fleet)
+    async with Suite(fleet, tmp_path, seeds=fleet.endpoints) as suite:
+        await protect(suite, fleet)
         for replica in fleet.replicas:
             await eventually(lambda replica=replica: claim_holder(replica), within=30)
         former = await suite.leader()
@@ -107,7 +105,7 @@ async def test_neither_an_observer_nor_an_application_with_the_lock_stops_a_fail
             with connection.cursor() as cursor:
                 cursor.execute("SELECT GET_LOCK('primacy.group', 0) AS got")
                 assert cursor.fetchall()[0]["got"] == 1
-        async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+        async with suite_of(fleet, tmp_path) as suite:
             await status_with(await named_shop(suite, fleet), "healthy: shop")
             assert not await has_other_group(trial)
             fleet.primary.kill()

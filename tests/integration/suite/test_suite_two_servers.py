@@ -30,7 +30,7 @@ pytestmark = [
 async def test_commits_pause_without_an_error_if_the_replica_hangs_or_dies(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
-    async with pair_of(lab, tmp_path, flavor) as pair:
+    async with pair_of(lab, tmp_path, flavor, POLICY) as pair:
         primary, replica = pair.fleet
         not_strict = "policy set shop --durability semi-sync --degrade-after 1s --reason test"
         assert "needs a strict durability" in await pair.operator.run(not_strict, code=None)
@@ -65,7 +65,7 @@ async def test_commits_pause_only_once_if_a_replica_restarts_with_a_broken_appli
     """The option file lacks semi-sync, and on MariaDB a restart of the IO thread would delete the relay log."""
     variable = f"rpl_semi_sync_{'slave' if flavor is Flavor.MARIADB else 'replica'}_enabled"
     conflict = "INSERT INTO app.writes (id) VALUES (7)"
-    async with pair_of(lab, tmp_path, flavor) as pair:
+    async with pair_of(lab, tmp_path, flavor, POLICY) as pair:
         primary, replica = pair.fleet
         unprotect = ("SET GLOBAL super_read_only = OFF",) if flavor is Flavor.MYSQL else ()
         await replica.execute(*unprotect, "SET sql_log_bin = 0", conflict)
@@ -103,7 +103,7 @@ async def test_commits_do_not_wait_for_a_replica_that_catches_up(lab: Lab, tmp_p
 
             async def is_awaited() -> bool:
                 advice = [condition.advice.text for condition in (await pair.health()).conditions]
-                return any(f"{replica.endpoint} has caught up" in text for text in advice)
+                return any(replica.endpoint in text and "relay_log_space_limit" in text for text in advice)
 
             await pair.until(is_awaited)
             for _ in range(10):
@@ -198,6 +198,7 @@ async def test_drain_suspends_semi_sync_that_an_operator_has_set_up(lab: Lab, tm
     primary, replica = fleet
     timeout = f"rpl_semi_sync_{'master' if flavor is Flavor.MARIADB else 'source'}_timeout"
     await primary.execute(f"SET GLOBAL {timeout} = 9000")
+    # Not the default: this is about semi-sync that an operator has set up.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         pair = Pair(fleet, suite, await named_shop(suite, fleet))
         await pair.operator.run("policy set shop --mode act --reason test")
@@ -227,7 +228,6 @@ async def test_smallest_installation_is_degraded_or_fails_over_but_never_both(fl
             start_time = time.time()
             return {write.server for write in await eventually(lambda: sites.ledger.since(start_time), within=90)}
 
-        await sites.require(f"policy set shop {POLICY} --reason 'two servers'")
         await eventually(is_in_sync, within=90)
         with sites.network.cut_between(primary.host.address, replica.host.address):
             assert await writers_from_now() == {primary.endpoint}

@@ -14,7 +14,6 @@ from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Crowd, Flavor, Lab, LabInstance
-from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.agent import agent_of
 from lab.nodes.operator import Operator, suite_of
@@ -72,8 +71,6 @@ async def protected_pair(
     options = "--read-only=ON", *options
     primary, replica = fleet = await lab.deploy("p -> r", flavor=flavor, options=options, behind_proxies=behind_proxies)
     await primary.execute("SET GLOBAL read_only = OFF")
-    if flavor is Flavor.MYSQL:
-        await primary.execute(*rebuild_grants(fleet.credentials))
     async with suite_of(fleet, directory) as suite:
         shop = Shop(primary, replica, suite, Operator(suite, fleet))
         await suite.settled(fleet)

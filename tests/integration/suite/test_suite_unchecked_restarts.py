@@ -86,7 +86,7 @@ async def deploy(lab: Lab, evidence: Evidence) -> Fleet:
 @pytest.mark.parametrize("evidence", Evidence, ids=lambda evidence: evidence.value)
 async def test_hidden_skip_is_found_by_a_comparison_of_rows(lab: Lab, tmp_path: Path, evidence: Evidence) -> None:
     _, a, _ = fleet = await deploy(lab, evidence)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         if evidence is Evidence.NOT_LOGGED:  # The node has not seen its first start either.
             assert await await_results(suite) == [(a.endpoint, Verification.STATE_EQUAL)]
@@ -107,7 +107,7 @@ async def test_unchecked_restart_is_a_remark_until_the_rows_are_compared(
     lab: Lab, tmp_path: Path, is_promoted: bool
 ) -> None:
     p, a, b = fleet = await deploy(lab, Evidence.TOO_OLD_FOR_A_NEW_STORE)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("policy set shop --no-verify-drift --reason test")
         await restart_unobserved(suite, fleet, tmp_path, Evidence.TOO_OLD_FOR_A_NEW_STORE, skips=False)

@@ -35,13 +35,11 @@ FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=fla
 
 
 @asynccontextmanager
-async def shop(fleet: Fleet, directory: Path, durability: Durability) -> AsyncIterator[tuple[Suite, Operator]]:
-    async with suite_of(fleet, directory) as suite:
-        await suite.set_policy(durability=durability)
-        operator = await named_shop(suite, fleet)
-        if durability is Durability.STRICT:
-            await eventually(partial(is_strict_in_force, suite.node(1)), within=30)
-        yield suite, operator
+async def shop(
+    fleet: Fleet, directory: Path, *, is_protected: bool = True, asynchronous: bool = False
+) -> AsyncIterator[tuple[Suite, Operator]]:
+    async with suite_of(fleet, directory, asynchronous=asynchronous) as suite:
+        yield suite, await named_shop(suite, fleet, is_protected=is_protected)
 
 
 async def await_health(suite: Suite, text: str = "", *, within: float = 30) -> health_pb2.ClusterHealth:
@@ -81,7 +79,8 @@ async def follow_advice(fleet: Fleet, operator: Operator, cluster: health_pb2.Cl
 async def test_replica_with_the_server_id_of_the_new_primary_is_not_attached(lab: Lab, tmp_path: Path) -> None:
     twins = {name: ["--server-id=77"] for name in ("r1", "r2")}
     p, r1, r2 = fleet = await lab.deploy("p -> r1 r2", options_for=twins)
-    async with shop(fleet, tmp_path, Durability.ASYNC) as (suite, operator):
+    # Not the default: replicas with one ID disconnect each other, so it would refuse the failover.
+    async with shop(fleet, tmp_path, asynchronous=True) as (suite, operator):
         p.kill()
         primary, twin = (r1, r2) if (await ended_recovery(suite, p)).successor == r1.endpoint else (r2, r1)
         await p.start("--super-read-only")
@@ -103,7 +102,7 @@ async def test_replica_with_the_server_id_of_the_new_primary_is_not_attached(lab
 @pytest.mark.mysql
 async def test_replica_that_discards_transactions_is_neither_healthy_nor_routed(lab: Lab, tmp_path: Path) -> None:
     p, r1, r2 = fleet = await lab.deploy("p -> r1 r2")
-    async with shop(fleet, tmp_path, Durability.ASYNC) as (suite, _):
+    async with shop(fleet, tmp_path) as (suite, _):
         await eventually(partial(gets_reads, suite, r2), within=30)
         # The primary logs one transaction under the ID that the replica has at that moment.
         await r2.execute(f"SET GLOBAL server_id = {p.server_id}")
@@ -129,7 +128,6 @@ async def test_indirect_replica_with_the_id_of_the_primary_is_neither_healthy_no
     p, middle, twin = fleet = await lab.deploy("p -> middle(twin)", flavor=Flavor.MARIADB, options_for=twins)
     await insert(p, 1)
     async with suite_of(fleet, tmp_path) as suite:
-        await suite.set_policy(durability=Durability.ASYNC)
         await suite.settled(fleet)
         operator = Operator(suite, fleet)
         await operator.run("cluster name set {p} shop")
@@ -164,7 +162,7 @@ async def test_deposed_primary_without_performance_schema_is_fenced_while_commit
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True, behind_proxies=True, options=["--performance-schema=OFF"])
     p = fleet.primary
-    async with shop(fleet, tmp_path, Durability.STRICT) as (suite, _):
+    async with shop(fleet, tmp_path) as (suite, _):
         await await_health(suite)
         p.network.spare(lambda client: False)
         await p.network.cut()
@@ -183,7 +181,7 @@ async def test_switchover_without_performance_schema_closes_the_sessions_of_appl
     lab: Lab, tmp_path: Path
 ) -> None:
     p, r1, _ = fleet = await lab.deploy("p -> r1 r2", options=["--performance-schema=OFF"])
-    async with shop(fleet, tmp_path, Durability.ASYNC) as (_, operator):
+    async with shop(fleet, tmp_path) as (_, operator):
         with await asyncio.to_thread(p.connect, account=fleet.credentials.app) as idle:
             await operator.run("switchover shop --to {r1}")
             with pytest.raises(pymysql.OperationalError):
@@ -213,7 +211,7 @@ async def test_expiry_of_the_replication_password_is_reported_while_replicas_are
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor, options=["--default-password-lifetime=90"])
     await age_replication_password(fleet, days)
-    async with shop(fleet, tmp_path, Durability.ASYNC) as (suite, operator):
+    async with shop(fleet, tmp_path, is_protected=False) as (suite, operator):
         cluster = await await_health(suite, reason)
         if flavor is Flavor.MARIADB:  # The policy changes timers of the channels, which needs a new connection.
             await ended_of_kind(suite, pb.RECOVERY_KIND_RECONCILE, fleet.primary)
@@ -230,7 +228,9 @@ async def test_advice_for_an_expired_replication_password_works_while_commits_wa
     p, r1, r2 = fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True, options=options)
     await p.execute("SET GLOBAL read_only = OFF")
     await age_replication_password(fleet, 91)
-    async with shop(fleet, tmp_path, Durability.STRICT) as (suite, operator):
+    async with shop(fleet, tmp_path, is_protected=False) as (suite, operator):
+        await suite.set_policy(durability=Durability.STRICT)  # It never ends the wait.
+        await eventually(partial(is_strict_in_force, suite.node(1)), within=30)
         p.kill()
         primary = r1 if (await ended_recovery(suite, p, within=60)).successor == r1.endpoint else r2
         commit = await waiting_commit(primary, 1, timeout_s=100)
@@ -251,7 +251,7 @@ async def test_advice_for_an_expired_replication_password_works_while_commits_wa
 async def test_old_primary_that_stays_locked_for_a_client_is_an_alarm(lab: Lab, tmp_path: Path) -> None:
     p, r1, _ = fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB)
     application = await overriding_writer(p)
-    async with shop(fleet, tmp_path, Durability.ASYNC) as (suite, operator):
+    async with shop(fleet, tmp_path) as (suite, operator):
         with application:
             await eventually(lambda: application.count, within=10)
             await operator.run("switchover shop --to {r1}", code=None)
@@ -286,7 +286,7 @@ async def test_setting_that_breaks_a_failover_is_named_beforehand(
     fleet = await lab.deploy("p -> r1 r2")
     for replica in fleet.replicas:
         await replica.execute(*statements)
-    async with shop(fleet, tmp_path, Durability.ASYNC) as (suite, operator):
+    async with shop(fleet, tmp_path, is_protected=False) as (suite, operator):
         preflight = " ".join((await operator.run("preflight {p}", code=None)).split())
         assert cause in preflight
         assert " 0 would break" not in preflight
@@ -298,7 +298,7 @@ async def test_failover_prefers_the_replica_that_can_be_a_source(lab: Lab, tmp_p
     p, r1, r2 = fleet = await lab.deploy("p -> r1 r2")
     first, second = sorted((r1, r2), key=lambda replica: replica.port)
     await first.execute("SET GLOBAL gtid_mode = ON_PERMISSIVE")
-    async with shop(fleet, tmp_path, Durability.ASYNC) as (suite, _):
+    async with shop(fleet, tmp_path) as (suite, _):
         p.kill()
         failover = await ended_recovery(suite, p)
         assert (failover.state, failover.successor) == (pb.Recovery.STATE_SUCCEEDED, second.endpoint)
@@ -316,8 +316,7 @@ async def test_replication_password_that_no_channel_can_store_is_named_beforehan
         "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(long.password_file(tmp_path)),
     }
     async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
-        await suite.set_policy(durability=Durability.ASYNC)
-        operator = await named_shop(suite, fleet)
+        operator = await named_shop(suite, fleet, is_protected=False)
         assert "has 40 bytes" in " ".join((await operator.run("preflight {p}", code=5)).split())
         await await_health(suite, "replication-password-too-long", within=15)
 
@@ -332,7 +331,8 @@ async def test_replica_of_two_busy_clusters_raises_no_alarm(lab: Lab, tmp_path: 
     await eventually(partial(has, m, 400_000, 500_000), within=10)
     await m.execute("STOP ALL SLAVES", "START ALL SLAVES")  # Each channel now shows the domains of both.
     async with suite_of(fleet, tmp_path) as suite:
-        await suite.set_policy(durability=Durability.ASYNC)
+        await suite.settled(fleet, primary=p)
+        await suite.settled(fleet, primary=q)
 
         async def are_healthy() -> bool:
             clusters = (await suite.node(1).health()).clusters
@@ -358,7 +358,7 @@ async def test_encrypted_binary_log_shows_the_gap_of_a_restore_and_rules_out_age
     await r.execute("STOP SLAVE", "RESET MASTER", "START SLAVE")  # A restored server has data, but no log.
     await insert(p, 2)
     await fleet.caught_up()
-    async with shop(fleet, tmp_path, Durability.ASYNC) as (suite, _):
+    async with shop(fleet, tmp_path, is_protected=False) as (suite, _):
         replica = instance_from_proto((await suite.node(1).instances())[r.endpoint])
     host = CopyHost(tool_version=replica.version)
     assert (replica.purged_gtid_set, why_host_cannot_copy(replica, host).partition(":")[0]) == (

@@ -25,11 +25,10 @@ async def test_roll_stops_at_the_first_server_that_accounts_cannot_log_in_to(lab
     for replica in fleet.replicas:
         await replica.execute("STOP REPLICA", "START REPLICA")
     async with (
-        suite_of(fleet, tmp_path, asynchronous=True) as suite,
+        suite_of(fleet, tmp_path) as suite,
         command_for(fleet, tmp_path, lambda server: server.upgrade("8.4")) as command,
     ):
         operator = await named_shop(suite, fleet)
-        await operator.run("policy set shop --durability strict --reason test")
         assert "is used by repl@%, app@%" in await operator.run("preflight shop", code=None)
 
         output = await operator.run(f"roll shop -- {command}", code=1, within_s=200)
@@ -47,7 +46,7 @@ async def test_roll_soaks_pauses_before_the_primary_and_continues(lab: Lab, tmp_
     options = {"p": ["--innodb-defragment=1"]}
     fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB, version="10.11", options_for=options)
     async with (
-        suite_of(fleet, tmp_path, asynchronous=True) as suite,
+        suite_of(fleet, tmp_path) as suite,
         command_for(fleet, tmp_path, lambda server: server.upgrade("11.8")) as command,
     ):
         operator = await named_shop(suite, fleet)
@@ -88,6 +87,7 @@ async def test_upgrade_from_mysql_5_7_survives_a_crash_of_the_primary(lab: Lab, 
         p.kill()
         await operator.await_roles("shop", {"p": "deposed", first.name: "replica", second.name: "primary"})
 
+    # Not the default: the lab's 5.7.20 is too old for it.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator = await named_shop(suite, fleet)
         # Only the replica that still runs 5.7 can be the source of both versions.

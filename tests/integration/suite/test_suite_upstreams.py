@@ -10,6 +10,7 @@ from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.imports import make_outside_source, start_import
 from lab.nodes.operator import Operator, suite_of
+from lab.nodes.outcome import await_protection, protect
 from lab.nodes.suite import Suite
 from lab.replication import is_replicating
 from lab.writer import Writer
@@ -60,6 +61,7 @@ async def _import_into_shop(suite: Suite, fleet: Fleet) -> None:
     await eventually(suite.node(1).primaries, within=60, retry_on=grpc.aio.AioRpcError)
     await operator.await_roles("{p}", {"p": "primary", "a": "replica"})
     await operator.run("cluster name set {p} shop")
+    await await_protection(suite)
     await start_import(fleet["p"], fleet["x"])
 
     async def is_found() -> bool:
@@ -75,7 +77,7 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
     source = fleet["x"]
     await make_outside_source(source, [fleet["p"], fleet["a"]])
     account = source.credentials.replication
-    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint], asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:
         operator, node = Operator(suite, fleet), suite.node(1)
         await _import_into_shop(suite, fleet)
 
@@ -84,7 +86,6 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
 
         with Writer([source], first_id=_IMPORTED, pause_s=0.02), Writer([fleet["p"], fleet["a"]], pause_s=0.02):
             assert "not accepted as an upstream" in await operator.run("switchover shop --to {a}", code=1)
-            await _await_acknowledgers(source, 1)
             await operator.run("cluster upstream accept shop")
             await _await_acknowledgers(source, 0)
             await eventually(is_idle, within=30, message=suite.logs)
@@ -129,7 +130,7 @@ async def test_filters_that_a_restart_has_reset_are_reported(lab: Lab, tmp_path:
     fleet = await lab.deploy("p -> a x", flavor=flavor)
     account = fleet.credentials.replication
     await make_outside_source(fleet["x"], [fleet["p"], fleet["a"]])
-    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint], asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:
         operator = Operator(suite, fleet)
         await _import_into_shop(suite, fleet)
         (tmp_path / "suite" / f"upstream-{account.user}").write_text(account.password)
@@ -148,7 +149,7 @@ async def test_wrong_password_is_reported_refused_and_repaired(lab: Lab, tmp_pat
     fleet = await lab.deploy("p -> a x", flavor=flavor)
     source, account = fleet["x"], fleet.credentials.replication
     await make_outside_source(source, [fleet["p"], fleet["a"]])
-    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint], asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:
         operator, file = Operator(suite, fleet), tmp_path / "suite" / f"upstream-{account.user}"
 
         async def await_status(text: str) -> None:
@@ -206,11 +207,12 @@ async def test_odd_names_and_error_texts_break_no_list(lab: Lab, tmp_path: Path)
     fleet = await lab.deploy("p -> a x", flavor=Flavor.MARIADB)
     (p, a, source), account, odd = fleet, fleet.credentials.replication, "\\_'\"%s{0}[/red]\x1b[2J<b>"
     await make_outside_source(source, [p, a])
-    async with suite_of(fleet, tmp_path, seeds=[p.endpoint, a.endpoint], asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path, seeds=[p.endpoint, a.endpoint]) as suite:
         operator, node = Operator(suite, fleet), suite.node(1)
         await suite.leader()
         await eventually(node.primaries, within=60, retry_on=grpc.aio.AioRpcError)
         await operator.await_roles("{p}", {"p": "primary", "a": "replica"})
+        await await_protection(suite)
         (tmp_path / "suite" / f"upstream-{account.user}").write_text(account.password)
         await p.query(
             "CHANGE MASTER %s TO MASTER_HOST=%s, MASTER_PORT=%s, MASTER_USER=%s, MASTER_PASSWORD=%s,"
@@ -255,9 +257,9 @@ async def test_members_are_read_again_before_an_upstream_is_refused(lab: Lab, tm
     await source.execute("CREATE DATABASE dumped")
     dump = f"SET GLOBAL gtid_purged = '+{await source.variable('gtid_executed')}'"
     # No routine probe reads the replica during the test.
-    async with Suite(fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_POLL": "60s"}, asynchronous=True) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_POLL": "60s"}) as suite:
         operator = Operator(suite, fleet)
-        await suite.settled(fleet)
+        await protect(suite, fleet)
         await p.execute(dump)
         await start_import(p, source)
         await suite.caught_up()

@@ -30,6 +30,7 @@ async def test_account_that_has_never_replicated_is_named_before_and_after_a_fai
     p, r = fleet
     create = ("CREATE USER web IDENTIFIED BY 'secret'", "GRANT ALL ON app.* TO web")
     await p.execute("INSERT INTO app.writes (id) VALUES (1)", "USE mysql", *create)
+    # Not the default: it refuses the failover of a primary with a filtered binary log.
     async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
         operator, missing = await named_shop(suite, fleet), "the account web@% is missing"
         await expect(suite, pb.VERDICT_WARNING, missing)
@@ -52,7 +53,7 @@ async def test_replica_with_an_expired_certificate_is_promoted_last(lab: Lab, tm
         certificate = authority.issue(name, valid_for=timedelta(days))
         options[name] = [f"--ssl-cert={certificate.cert}", f"--ssl-key={certificate.key}"]
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, options_for=options)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("server rule set {a} prefer")
         await expect(suite, pb.VERDICT_WARNING, "certificate expired at")
@@ -70,7 +71,7 @@ async def test_replica_with_a_full_disk_gets_no_readers_and_is_not_tried(tmp_pat
         async with Lab() as lab:
             fleet = await lab.deploy("p -> a b", options_for={"a": [f"--relay-log={disk}/relay"]})
             p, a, b = fleet
-            async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+            async with suite_of(fleet, tmp_path) as suite:
                 operator, node = await named_shop(suite, fleet), suite.node(1)
                 await operator.run("server rule set {a} prefer")
                 cluster = await expect(suite, pb.VERDICT_HEALTHY)
@@ -110,7 +111,7 @@ async def test_expired_certificates_are_named_before_and_after_a_strict_failover
     verifying = f"SOURCE_SSL = 1, SOURCE_SSL_CA = '{valid.ca}', SOURCE_SSL_VERIFY_SERVER_CERT = 1"
     for replica in fleet.replicas:
         await replica.execute("STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {verifying}", "START REPLICA")
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("policy set shop --durability strict --reason test", within_s=90)
         await expect(suite, pb.VERDICT_WARNING, "certificate expires at")
@@ -127,7 +128,7 @@ async def test_expired_certificates_are_named_before_and_after_a_strict_failover
 @pytest.mark.mariadb
 async def test_purged_logs_and_a_locked_replication_account_are_reasons(lab: Lab, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await execute_unlogged(r, f"ALTER USER {fleet.credentials.replication.user} ACCOUNT LOCK")
         assert "replication-account: " in await operator.run("preflight shop", code=5)

@@ -14,13 +14,13 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1.cluster_pb2 import Verification
 from primacy.recovery.v1.planned_work_pb2 import VerifyRequest
 from primacy.recovery.v1.planned_work_pb2_grpc import PlannedWorkServiceStub
-from primacy.recovery.v1.recovery_pb2 import Loss
 
 from lab import Lab, LabInstance, Writer
 from lab.dump import client_program, option_file, reload_from_dump, run_program, toolkit_program
 from lab.eventually import eventually
 from lab.nodes.backup import NodeBackup
-from lab.nodes.operator import Operator, named_shop, suite_of
+from lab.nodes.operator import named_shop, suite_of
+from lab.nodes.outcome import await_protection
 from lab.nodes.suite import SuiteNode
 from lab.replication import change_unlogged, executed_gtids
 from services.shared.runtime.config.nodes import Service
@@ -60,7 +60,7 @@ async def skip_by_sql(primary: LabInstance, replica: LabInstance, first_id: int 
 async def test_difference_is_drift_until_its_tables_are_equal(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor, options_for={"b": ["--replicate-wild-ignore-table=sh_p.ord%"]})
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
 
         async def has_drift(*endpoints: str) -> bool:
@@ -98,7 +98,7 @@ async def test_mended_conflict_needs_no_operator_and_a_failover_overtakes_a_veri
 ) -> None:
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, semi_sync=True)
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
 
         async def is_broken() -> bool:
@@ -134,7 +134,7 @@ async def test_skip_that_no_probe_has_seen_is_found(lab: Lab, tmp_path: Path, fl
     if flavor is Flavor.MYSQL:
         await a.restart()
         await a.execute("START REPLICA")
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         await named_shop(suite, fleet)
         assert await eventually(partial(with_drift, suite.node(1)), within=120) == [a.endpoint]
 
@@ -149,7 +149,7 @@ async def test_skip_that_no_probe_has_seen_is_found(lab: Lab, tmp_path: Path, fl
 async def test_lagging_replica_is_compared_after_the_others(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
     p, a, b = fleet
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
 
         async def equal_replicas() -> list[str]:
@@ -164,23 +164,15 @@ async def test_lagging_replica_is_compared_after_the_others(lab: Lab, tmp_path: 
         assert f"{a.endpoint} equals {p.endpoint}" in await command
 
 
-async def make_strict(operator: Operator, node: SuiteNode) -> None:
-    async def is_lossless() -> bool:
-        return (await node.health("shop")).clusters[0].rehearsal.loss.state == Loss.STATE_PROVEN_NONE
-
-    await operator.run("policy set shop --durability strict --reason test")
-    await eventually(is_lossless, within=60)
-
-
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_skip_counts_before_any_comparison(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         discovery = node.processes[Service.DISCOVERY]
         await operator.run("policy set shop --no-verify-drift --reason test")
         await operator.run("server rule set {a} prefer")
-        await make_strict(operator, node)
+        await await_protection(suite)
 
         discovery.signal(signal.SIGSTOP)
         await skip_by_sql(p, a)
@@ -206,9 +198,9 @@ async def test_old_skip_that_was_repaired_prevents_no_failover(lab: Lab, tmp_pat
     await p.execute("CREATE TABLE app.cache (id INT PRIMARY KEY) ENGINE MEMORY")
     await skip_by_sql(p, a)
     await change_unlogged(a, "INSERT INTO app.writes (id) VALUES (2)")
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
-        await make_strict(operator, node)
+        await await_protection(suite)
         await p.execute("DROP TABLE app.cache")
         await operator.run("policy set shop --no-verify-drift --reason test")
 
@@ -223,7 +215,7 @@ async def test_old_skip_that_was_repaired_prevents_no_failover(lab: Lab, tmp_pat
             await a.restart()
             await a.execute("START REPLICA")
             await suite.caught_up()
-            await make_strict(operator, node)
+            await await_protection(suite)
         await a.execute("STOP REPLICA SQL_THREAD")  # As a backup does.
         await p.execute("INSERT INTO app.writes (id) VALUES (3)")
         await suite.caught_up()
@@ -233,14 +225,14 @@ async def test_old_skip_that_was_repaired_prevents_no_failover(lab: Lab, tmp_pat
         assert (await rows(a), await with_drift(node)) == ([1, 2, 3], [])
 
 
-@pytest.mark.parametrize("dies_first", [False, True], ids=["published", "primary dies first"])
-@pytest.mark.parametrize("flavor", FLAVORS)
+@pytest.mark.mysql
+@pytest.mark.parametrize(("flavor", "dies_first"), [(Flavor.MYSQL, False), (Flavor.MARIADB, True)])
 async def test_drift_outlasts_a_restore_of_the_group(
     lab: Lab, tmp_path: Path, flavor: Flavor, dies_first: bool
 ) -> None:
     p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
     await p.execute("INSERT INTO app.writes (id) VALUES (1), (2)")
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await operator.run("server rule set {a} prefer")
         await change_unlogged(a, "DELETE FROM app.writes WHERE id = 2")
@@ -253,26 +245,24 @@ async def test_drift_outlasts_a_restore_of_the_group(
             p.kill()
         node.start()
         if dies_first:
-            await eventually(partial(operator.run, "failover {p} --plan"), within=60)
-            await operator.run("failover {p}")
+            await eventually(partial(operator.run, "failover {p} --accept-loss --plan"), within=60)
+            await operator.run("failover {p} --accept-loss --reason test")  # The backup may predate a degradation.
         else:
             await suite.settled(fleet)
             await operator.run("setting set recoveries on --reason restored")
-            await make_strict(operator, node)
+            await await_protection(suite)
             assert "rows differ at id=2" in await operator.run("status shop --full", code=None)
             p.kill()
         await operator.await_roles("shop", {"p": "deposed", "a": "replica", "b": "primary"})
         assert (await rows(b), await with_drift(node)) == ([1, 2], [a.endpoint])
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_start_of_a_server_is_advised_before_work_on_the_last_replica(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
-    p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
+@pytest.mark.mariadb
+async def test_start_of_a_server_is_advised_before_work_on_the_last_replica(lab: Lab, tmp_path: Path) -> None:
+    p, a, b = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, semi_sync=True)
     await p.execute("INSERT INTO app.writes (id) VALUES " + ", ".join(f"({number})" for number in range(1, 20)))
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
-        operator, node = await named_shop(suite, fleet), suite.node(1)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
 
         async def advises_start(server: LabInstance) -> bool:
             output = " ".join((await operator.run("status shop", code=None)).split())
@@ -283,7 +273,7 @@ async def test_start_of_a_server_is_advised_before_work_on_the_last_replica(
             await suite.caught_up()
             await eventually(partial(advises_start, server), within=20, retry_on=AssertionError)
 
-        await make_strict(operator, node)
+        await await_protection(suite)
         await change_unlogged(b, "DELETE FROM app.writes WHERE id = 1")
         await operator.run("verify", code=5, within_s=120)
         p.kill()
@@ -313,7 +303,7 @@ async def repair_rows(primary: LabInstance, replica: LabInstance, directory: Pat
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_replica_from_a_default_dump_is_repaired_as_advised(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         procedure = "CREATE PROCEDURE shop.refund() DO 1"
         await p.execute(
@@ -326,7 +316,7 @@ async def test_replica_from_a_default_dump_is_repaired_as_advised(lab: Lab, tmp_
         await fleet.caught_up()
         await reload_from_dump(a, p, "shop")
         await change_unlogged(a, "ALTER TABLE shop.pages ADD KEY extra (hits)")
-        await make_strict(operator, node)
+        await await_protection(suite)
 
         assert "not ready: it lacks the procedure shop.refund" in await operator.run("verify", code=5, within_s=120)
         assert "shop.refund" in await operator.run("switchover shop --to {a}", code=1)

@@ -12,7 +12,6 @@ import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Flavor, Fleet
-from lab.accounts import rebuild_grants
 from lab.crowd import Crowd
 from lab.eventually import eventually
 from lab.nodes.operator import Operator
@@ -71,8 +70,6 @@ async def protected(lab, directory, flavor, topology="p -> r", nodes=1, primary_
         await fleet["p"].start(*primary_options)
         await fleet["r"].execute("STOP REPLICA", "START REPLICA")
     await fleet["p"].execute("SET GLOBAL read_only = OFF")
-    if flavor is Flavor.MYSQL:
-        await fleet["p"].execute(*rebuild_grants(fleet.credentials))
     account = fleet.credentials.replication
     settings = {
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,

@@ -8,10 +8,8 @@ from datetime import timedelta
 import pytest
 
 from lab import Flavor
-from lab.accounts import rebuild_grants
 from lab.eventually import eventually
 from lab.nodes.operator import named_shop
-from lab.nodes.outcome import await_protection
 from lab.nodes.suite import Suite
 from lab.replication import is_replicating
 from services.recovery.execute.mysql.provision import provision
@@ -35,14 +33,11 @@ async def test_mysql_gets_and_returns_no_readable_password(lab, tmp_path, versio
     """No replication account is configured, so recovery reads the password from one server, and sends it to another."""
     options = [] if version else ["--tls-version="]
     p, _ = fleet = await lab.deploy("p -> r", version=version, options=options, behind_proxies=True)
-    if not version:
-        await p.execute(*rebuild_grants(fleet.credentials))
     with ExitStack() as captures:
         traffic = [captures.enter_context(server.network.captured()) for server in fleet]
         async with Suite(fleet, tmp_path, nodes=1, seeds=fleet.endpoints) as suite:
-            operator = await named_shop(suite, fleet)
-            if not version:  # The lab's 5.7.20 is too old for the default durability.
-                await await_protection(suite)
+            # The lab's 5.7.20 is too old for the default durability.
+            operator = await named_shop(suite, fleet, is_protected=not version)
             await operator.run("switchover shop --to {r}")
             await operator.await_roles("shop", {"p": "replica", "r": "primary"})
             await eventually(lambda: is_replicating(p), within=30)

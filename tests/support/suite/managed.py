@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Sequence
-from datetime import timedelta
 from pathlib import Path
 
 import pymysql
@@ -14,7 +13,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
-from lab.nodes.outcome import counts_as_healthy, is_strict_in_force
+from lab.nodes.outcome import counts_as_healthy, protect
 from lab.nodes.suite import Suite
 from lab.rebuild_hook import DatabaseHost, rebuild_hook
 from services.shared.mysql.account_sql import account_statements
@@ -59,6 +58,7 @@ async def managed(
     damage: Sequence[str] = (),
     first: Sequence[str] = (),
     is_broken: bool = False,
+    asynchronous: bool = False,
 ) -> AsyncIterator[Suite]:
     """Run a node; MySQL has the accounts of `primacy init`, and `withheld` is then run on the primary.
 
@@ -101,10 +101,10 @@ async def managed(
         await fleet.caught_up()
         await fleet.primary.execute(*first)
         suite = await stack.enter_async_context(
-            Suite(fleet, directory / "suite", nodes=1, settings=settings, asynchronous=True)
+            Suite(fleet, directory / "suite", nodes=1, settings=settings, asynchronous=asynchronous)
         )
         if fleet.replicas and not is_broken:
-            await suite.settled(fleet)
+            await (suite.settled(fleet) if asynchronous else protect(suite, fleet))
         else:  # A single server without a name is not published.
             await suite.leader()
             await suite.discover(fleet.primary)
@@ -137,27 +137,26 @@ async def is_healthy(suite: Suite) -> bool:
 async def protected(
     topology: str, flavor: Flavor, directory: Path, *, behind_proxies: bool = False
 ) -> AsyncIterator[tuple[Suite, Fleet]]:
-    """Run a node with a healthy cluster that is strict, and may degrade."""
+    """Run a node with a healthy cluster under the default."""
     async with Lab() as lab:
         fleet = await lab.deploy(
             topology, flavor=flavor, semi_sync=True, behind_proxies=behind_proxies, options=["--read-only=ON"]
         )
         await fleet.primary.execute("SET GLOBAL read_only = OFF")
         async with managed(fleet, directory) as suite:
-            await suite.set_policy(durability=Durability.STRICT, degrade_after=timedelta(seconds=5))
-            await eventually(lambda: is_strict_in_force(suite.node(1)), within=60)
             await eventually(lambda: is_healthy(suite), within=60)
             yield suite, fleet
 
 
 @contextlib.asynccontextmanager
 async def strict(topology: str, flavor: Flavor, directory: Path) -> AsyncIterator[tuple[Suite, Fleet]]:
+    """Run a node with a cluster that never degrades, so that commits keep waiting."""
     async with Lab() as lab:
         fleet = await lab.deploy(topology, flavor=flavor, semi_sync=True, options=["--read-only=ON"])
         await fleet.primary.execute("SET GLOBAL read_only = OFF")
         async with managed(fleet, directory) as suite:
             await suite.set_policy(durability=Durability.STRICT)
-            await eventually(lambda: is_strict_in_force(suite.node(1)), within=60)
+            await suite.caught_up()
             yield suite, fleet
 
 

@@ -72,7 +72,7 @@ async def pair_of(
     lab: Lab,
     directory: Path,
     flavor: Flavor,
-    policy: str = POLICY,
+    policy: str = "",
     *,
     behind_proxies: bool = False,
     clock: WallClock | None = None,
@@ -80,12 +80,10 @@ async def pair_of(
     options = ("--read-only=ON", "--sync-binlog=1", "--innodb-flush-log-at-trx-commit=1")
     fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True, options=options, behind_proxies=behind_proxies)
     await fleet["p"].execute("SET GLOBAL read_only = OFF")
-    if flavor is Flavor.MYSQL:
-        grants = ("CLONE_ADMIN, BACKUP_ADMIN ON *.*", "INSERT ON mysql.plugin")
-        await fleet["p"].execute(*(f"GRANT {grant} TO {fleet.credentials.management.user}" for grant in grants))
-    async with suite_of(fleet, directory, clock=clock, asynchronous=True) as suite:
+    async with suite_of(fleet, directory, clock=clock) as suite:
         pair = Pair(fleet, suite, await named_shop(suite, fleet))
-        await pair.operator.run(f"policy set shop {policy} --reason test", within_s=90)
+        if policy:
+            await pair.operator.run(f"policy set shop {policy} --reason test", within_s=90)
         await pair.until(pair.is_in_sync)
         yield pair
 

@@ -18,7 +18,8 @@ from lab.nodes.suite import Suite
 class Cluster:
     """A fleet with one node, and the observations that the tests share."""
 
-    def __init__(self, fleet: Fleet, directory: Path) -> None:
+    def __init__(self, fleet: Fleet, directory: Path, *, asynchronous: bool = True) -> None:
+        """Begin without the default, for tests of the command that sets a durability."""
         account = fleet.credentials.replication
         settings = {
             "PRIMACY_DISCOVERY_LABELS_QUERY": "SELECT data_center FROM lab.placement",
@@ -28,7 +29,7 @@ class Cluster:
             "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
         }
         self.fleet = fleet
-        self.suite = Suite(fleet, directory / "suite", nodes=1, settings=settings, asynchronous=True)
+        self.suite = Suite(fleet, directory / "suite", nodes=1, settings=settings, asynchronous=asynchronous)
 
     async def settle(self) -> None:
         await self.suite.set_policy(failure_timeout=timedelta(seconds=2), rejoin_automatically=True)
