@@ -182,7 +182,8 @@ async def test_failover_applies_the_backlog_before_a_replay_of_the_own_log(
         "p -> r", flavor=Flavor.MARIADB, semi_sync=True, options=["--skip-gtid-strict-mode"]
     )
     await slow_down(r, workers=workers)
-    async with managed(fleet, tmp_path) as suite:
+    # Not the default: it sets gtid_strict_mode, which refuses a replay.
+    async with managed(fleet, tmp_path, asynchronous=True) as suite:
         await fleet.caught_up()
         with r.connect() as report:
             report.cursor().execute("LOCK TABLES app.writes READ")

@@ -1,5 +1,7 @@
 """Servers with the options of their distribution, under the default policy: made safe, and given back as they were."""
 
+import asyncio
+import contextlib
 import re
 from functools import partial
 
@@ -13,7 +15,6 @@ from lab.nodes.operator import Operator, is_read_only, named_shop, suite_of
 from lab.nodes.outcome import await_protection
 from lab.nodes.suite import Suite
 from lab.replication import is_replicating
-from lab.writer import Writer
 from services.shared.group_version import GroupVersion
 
 pytestmark = pytest.mark.timeout(300)
@@ -123,6 +124,21 @@ async def test_primary_that_may_start_writable_is_replaced_only_after_the_remedy
         assert await has_all(crowd, r)
 
 
+@contextlib.asynccontextmanager
+async def writing_by_itself(server):
+    """Let a procedure commit a row every few milliseconds. The server ends with the block."""
+    loop = "LOOP SET @id = @id + 1; INSERT INTO app.writes (id) VALUES (@id); DO SLEEP(0.004); END LOOP"
+    await server.execute(f"CREATE PROCEDURE app.keep_writing() {loop}")
+    writing = asyncio.create_task(server.execute("SET @id = 0", "CALL app.keep_writing()", timeout_s=300))
+    try:
+        await soon(lambda: server.query("SELECT 1 FROM app.writes WHERE id = 10"))
+        yield
+        assert not writing.done()
+    finally:
+        server.kill()
+        await asyncio.gather(writing, return_exceptions=True)
+
+
 async def has_all(crowd, server):
     return not await crowd.lost_ids(server)
 
@@ -168,14 +184,12 @@ async def test_failed_trial_leaves_the_semi_sync_of_an_operator_as_it_was(lab, t
         assert not await changes_of(p, before[0]) | await changes_of(r, before[1])
         return True
 
-    with Writer(
-        [p], answer_timeout_s=30, pause_s=0.002
-    ):  # The replica is always behind, so semi-sync stays fallen back.
-        async with suite_of(fleet, tmp_path) as suite:
-            await suite.settled(fleet, within=30)
-            await Operator(suite, fleet).run("cluster name set {p} shop")
-            await status_with(Operator(suite, fleet), "more than 5 ms")
-            await soon(is_unchanged, within=15)
+    # The replica is always behind, so semi-sync stays fallen back. A client could pause for long enough to end that.
+    async with writing_by_itself(p), suite_of(fleet, tmp_path) as suite:
+        await suite.settled(fleet, within=30)
+        await Operator(suite, fleet).run("cluster name set {p} shop")
+        await status_with(Operator(suite, fleet), "more than 5 ms")
+        await soon(is_unchanged, within=15)
 
 
 @pytest.mark.mariadb
