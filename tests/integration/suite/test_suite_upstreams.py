@@ -61,7 +61,8 @@ async def _import_into_shop(suite: Suite, fleet: Fleet) -> None:
     await eventually(suite.node(1).primaries, within=60, retry_on=grpc.aio.AioRpcError)
     await operator.await_roles("{p}", {"p": "primary", "a": "replica"})
     await operator.run("cluster name set {p} shop")
-    await await_protection(suite)
+    if suite.protects:
+        await await_protection(suite)
     await start_import(fleet["p"], fleet["x"])
 
     async def is_found() -> bool:
@@ -77,7 +78,8 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
     source = fleet["x"]
     await make_outside_source(source, [fleet["p"], fleet["a"]])
     account = source.credentials.replication
-    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:
+    # Not the default: the import must acknowledge for its source, which it would prevent.
+    async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint], asynchronous=True) as suite:
         operator, node = Operator(suite, fleet), suite.node(1)
         await _import_into_shop(suite, fleet)
 
@@ -86,6 +88,7 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
 
         with Writer([source], first_id=_IMPORTED, pause_s=0.02), Writer([fleet["p"], fleet["a"]], pause_s=0.02):
             assert "not accepted as an upstream" in await operator.run("switchover shop --to {a}", code=1)
+            await _await_acknowledgers(source, 1)
             await operator.run("cluster upstream accept shop")
             await _await_acknowledgers(source, 0)
             await eventually(is_idle, within=30, message=suite.logs)
