@@ -145,7 +145,7 @@ def _become(request: dict[str, Any], files: list[int]) -> None:
             raise
         sys.stdout.flush()
         sys.stderr.flush()
-        os._exit(end.code)  # Freeing the modules would copy every page that a fork shares, which doubles its time.
+        os._exit(end.code)  # Freeing the modules would copy the pages that a fork shares with its server.
 
 
 if __name__ == "__main__":

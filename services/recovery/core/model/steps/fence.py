@@ -197,7 +197,7 @@ def complete_lock_out(lock_out: Step, expected: Instance, found: Instance) -> St
 
     No fence completes that lock-out, and `offline_mode` would keep discovery from ever reading the server.
     """
-    is_other = found.server_uuid not in ("", expected.server_uuid)
+    is_other = bool(found.server_uuid and expected.server_uuid) and found.server_uuid != expected.server_uuid
     if not is_other or not lock_out.get_operations(SetOfflineMode):
         return None
     return replace(lock_out, operations=(SetReadOnly(True), SetOfflineMode(False)))
