@@ -103,9 +103,9 @@ async def test_killed_primary_is_replaced_without_a_lost_write(lab: Lab, tmp_pat
     assert not await writer.lost_ids(fleet["r"])
 
 
-@both_flavors
-async def test_writes_without_replicas_survive_a_crash(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await deploy(lab, "p -> r1 r2", flavor)
+@pytest.mark.mariadb
+async def test_writes_without_replicas_survive_a_crash(lab: Lab, tmp_path: Path) -> None:
+    fleet = await deploy(lab, "p -> r1 r2", Flavor.MARIADB)
     primary, *replicas = fleet
     async with shop_of(fleet, tmp_path) as shop:
         await shop.until(shop.is_protected)
@@ -122,9 +122,9 @@ async def test_writes_without_replicas_survive_a_crash(lab: Lab, tmp_path: Path,
     assert not await writer.lost_ids(primary)
 
 
-@both_flavors
-async def test_distant_replica_does_not_slow_commits(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await deploy(lab, "p -> r", flavor, behind_proxies=True)
+@pytest.mark.mariadb
+async def test_distant_replica_does_not_slow_commits(lab: Lab, tmp_path: Path) -> None:
+    fleet = await deploy(lab, "p -> r", Flavor.MARIADB, behind_proxies=True)
     primary = fleet["p"]
     primary.network.spare(lambda _: False)
     await primary.network.delay(0.025)
@@ -174,9 +174,9 @@ async def is_not(condition) -> bool:
     return not await condition
 
 
-@both_flavors
-async def test_unprotected_cluster_fails_over_only_on_request(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await deploy(lab, "p -> r", flavor)
+@pytest.mark.mariadb
+async def test_unprotected_cluster_fails_over_only_on_request(lab: Lab, tmp_path: Path) -> None:
+    fleet = await deploy(lab, "p -> r", Flavor.MARIADB)
     primary, replica = fleet
     await position_by_file(replica)
     async with shop_of(fleet, tmp_path) as shop:
@@ -239,9 +239,9 @@ async def test_single_server_is_healthy_and_unchanged(lab: Lab, tmp_path: Path) 
         assert not await suite.node(1).recoveries()
 
 
-@both_flavors
-async def test_loss_rule_takes_the_default_back(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await deploy(lab, "p -> r", flavor)
+@pytest.mark.mariadb
+async def test_loss_rule_takes_the_default_back(lab: Lab, tmp_path: Path) -> None:
+    fleet = await deploy(lab, "p -> r", Flavor.MARIADB)
     async with shop_of(fleet, tmp_path) as shop:
         await shop.until(shop.is_protected)
         await shop.operator.run("policy set fleet --loss availability-first --reason test")

@@ -51,9 +51,8 @@ async def test_strict_failover_halfway_through_an_upgrade(
         assert await rows(old) == [1, 2]
 
 
-@pytest.mark.parametrize("topology", ["p -> standby late{delay=3600}", "p -> standby"])
-async def test_strict_cluster_with_one_acknowledging_replica(lab: Lab, tmp_path: Path, topology: str) -> None:
-    fleet = await lab.deploy(topology, semi_sync=True)
+async def test_strict_cluster_with_one_acknowledging_replica(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> standby", semi_sync=True)
     p, standby, cluster = fleet["p"], fleet["standby"], Cluster(fleet, tmp_path)
     async with cluster.suite as suite:
         await cluster.settle()

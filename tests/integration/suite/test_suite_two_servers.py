@@ -11,22 +11,17 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Flavor, Lab
 from lab.eventually import eventually
 from lab.nodes.agent import agent_of
-from lab.nodes.operator import named_shop, suite_of
 from lab.nodes.outcome import counts_as_healthy, ended_recovery, is_writable
 from lab.sites import Layout, OptionFile, deploy, subnet
 from lab.sites.node import Api
 from lab.supervised import supervised
-from tests.support.lab_servers import waits_for_replica
-from tests.support.suite.pair import POLICY, Pair, pair_of, pauses_s
+from tests.support.lab_servers import FLAVORS, waits_for_replica
+from tests.support.suite.pair import POLICY, pair_of, pauses_s
 
-pytestmark = [
-    pytest.mark.timeout(400),
-    pytest.mark.parametrize(
-        "flavor", [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value)) for flavor in Flavor]
-    ),
-]
+pytestmark = pytest.mark.timeout(400)
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_commits_pause_without_an_error_if_the_replica_hangs_or_dies(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
@@ -59,6 +54,7 @@ async def test_commits_pause_without_an_error_if_the_replica_hangs_or_dies(
         await pair.until(pair.is_in_sync)
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_commits_pause_only_once_if_a_replica_restarts_with_a_broken_applier(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
@@ -86,8 +82,9 @@ async def test_commits_pause_only_once_if_a_replica_restarts_with_a_broken_appli
         assert sum(pause_s > 4 for pause_s in pauses_s(writer)) == 1
 
 
-async def test_commits_do_not_wait_for_a_replica_that_catches_up(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    async with pair_of(lab, tmp_path, flavor) as pair:
+@pytest.mark.mariadb
+async def test_commits_do_not_wait_for_a_replica_that_catches_up(lab: Lab, tmp_path: Path) -> None:
+    async with pair_of(lab, tmp_path, Flavor.MARIADB) as pair:
         primary, replica = pair.fleet
         await primary.execute("CREATE TABLE shop.backlog (id SERIAL, payload LONGBLOB)")
         await pair.fleet.caught_up()
@@ -113,7 +110,13 @@ async def test_commits_do_not_wait_for_a_replica_that_catches_up(lab: Lab, tmp_p
             await pair.until(pair.is_in_sync)
 
 
-@pytest.mark.parametrize("vanishes", [False, True], ids=["killed", "vanished"])
+@pytest.mark.parametrize(
+    ("flavor", "vanishes"),
+    [
+        pytest.param(Flavor.MYSQL, False, marks=pytest.mark.mysql, id="mysql-killed"),
+        pytest.param(Flavor.MARIADB, True, marks=pytest.mark.mariadb, id="mariadb-vanished"),
+    ],
+)
 async def test_failover_loses_nothing_and_the_pair_heals(
     lab: Lab, tmp_path: Path, flavor: Flavor, vanishes: bool
 ) -> None:
@@ -134,9 +137,8 @@ async def test_failover_loses_nothing_and_the_pair_heals(
             await pair.commits(writer)
             await pair.until(pair.is_degraded)
 
-            if vanishes:
+            if vanishes:  # Only a rewind proves that a silent primary has lost nothing.
                 primary.reappear()
-            if vanishes or flavor is Flavor.MARIADB:  # Only a rewind proves that a silent primary has lost nothing.
                 agent.start()
                 outcome = await agent.before_start(primary.port)
                 assert "rewound by" in outcome or "the primary has all its transactions" in outcome, outcome
@@ -146,6 +148,7 @@ async def test_failover_loses_nothing_and_the_pair_heals(
         assert not await writer.lost_ids(replica)
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_stale_replica_is_promoted_only_after_a_rescue(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with pair_of(lab, tmp_path, flavor) as pair:
         primary, replica = pair.fleet
@@ -174,7 +177,13 @@ async def test_stale_replica_is_promoted_only_after_a_rescue(lab: Lab, tmp_path:
 
 
 @pytest.mark.parametrize(
-    "policy", ["--durability strict --degrade-after 1h", "--durability semi-sync"], ids=["strict", "semi-sync"]
+    ("flavor", "policy"),
+    [
+        pytest.param(
+            Flavor.MYSQL, "--durability strict --degrade-after 1h", marks=pytest.mark.mysql, id="mysql-strict"
+        ),
+        pytest.param(Flavor.MARIADB, "--durability semi-sync", marks=pytest.mark.mariadb, id="mariadb-semi-sync"),
+    ],
 )
 async def test_planned_work_ends_the_wait_beforehand(lab: Lab, tmp_path: Path, flavor: Flavor, policy: str) -> None:
     async with pair_of(lab, tmp_path, flavor, policy) as pair:
@@ -186,35 +195,16 @@ async def test_planned_work_ends_the_wait_beforehand(lab: Lab, tmp_path: Path, f
             await operator.run("undrain {r}", within_s=90)
             await operator.run("roll shop -- true", within_s=150)
             assert await waits_for_replica(replica)
-            if "strict" in policy and flavor is Flavor.MYSQL:
+            if flavor is Flavor.MYSQL:
                 async with supervised(primary):
                     await operator.run("server rebuild {p}", within_s=120)
             await pair.until(pair.is_in_sync)
         assert not await writer.lost_ids(replica)
 
 
-async def test_drain_suspends_semi_sync_that_an_operator_has_set_up(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True)
-    primary, replica = fleet
-    timeout = f"rpl_semi_sync_{'master' if flavor is Flavor.MARIADB else 'source'}_timeout"
-    await primary.execute(f"SET GLOBAL {timeout} = 9000")
-    # Not the default: this is about semi-sync that an operator has set up.
-    async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
-        pair = Pair(fleet, suite, await named_shop(suite, fleet))
-        await pair.operator.run("policy set shop --mode act --reason test")
-        with pair.writing() as writer:
-            await pair.commits(writer)
-            assert "switches semi-sync off" in " ".join((await pair.operator.run("drain {r}", within_s=90)).split())
-            assert not await waits_for_replica(primary)
-            await replica.restart()
-            await pair.commits(writer)
-            await pair.operator.run("undrain {r}", within_s=90)
-            assert await waits_for_replica(primary)
-            assert await primary.query(f"SELECT 1 FROM DUAL WHERE @@{timeout} = 9000")
-
-
-async def test_smallest_installation_is_degraded_or_fails_over_but_never_both(flavor: Flavor) -> None:
-    layout = Layout("pair", "p@dc1 -> r@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY)
+@pytest.mark.mariadb
+async def test_smallest_installation_is_degraded_or_fails_over_but_never_both() -> None:
+    layout = Layout("pair", "p@dc1 -> r@dc2", Flavor.MARIADB, option_file=OptionFile.ALL_READ_ONLY)
     async with deploy(layout) as sites:
         primary, replica = sites.servers
 

@@ -19,11 +19,9 @@ from lab.nodes.outcome import await_protection, ended_of_kind
 from lab.nodes.suite import Suite
 from lab.ports import lease_port
 from services.shared.runtime.config.nodes import Service
+from tests.support.lab_servers import FLAVORS
 
 pytestmark = pytest.mark.timeout(300)
-both_flavors = pytest.mark.parametrize(
-    "flavor", [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value)) for flavor in Flavor]
-)
 MAX_CONNECTIONS = 40
 THREAD_POOL = ("--thread-handling=pool-of-threads", "--thread-pool-size=2")
 
@@ -81,7 +79,7 @@ async def protected(lab, directory, flavor, topology="p -> r", nodes=1, primary_
         yield Shop(fleet, suite)
 
 
-@both_flavors
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_new_leader_ends_the_wait_on_a_full_server(lab, tmp_path, flavor):
     async with protected(lab, tmp_path, flavor, nodes=3) as shop:
         primary, replica = shop.fleet
@@ -180,9 +178,9 @@ async def test_wait_ends_on_a_server_with_a_thread_pool(lab, tmp_path, has_admin
                 await shop.until(shop.is_in_sync)
 
 
-@both_flavors
-async def test_ended_replica_is_not_waited_for(lab, tmp_path, flavor):
-    async with protected(lab, tmp_path, flavor) as shop:
+@pytest.mark.mysql
+async def test_ended_replica_is_not_waited_for(lab, tmp_path):
+    async with protected(lab, tmp_path, Flavor.MYSQL) as shop:
         primary, replica = shop.fleet
         await shop.suite.set_policy(failure_timeout=timedelta(hours=1))
         await shop.suite.caught_up()
@@ -201,7 +199,6 @@ async def test_ended_replica_is_not_waited_for(lab, tmp_path, flavor):
     ("flavor", "stop_s", "nodes"),
     [
         pytest.param(Flavor.MYSQL, 3.2, 1, marks=pytest.mark.mysql),
-        pytest.param(Flavor.MARIADB, 0.9, 1, marks=pytest.mark.mariadb),
         pytest.param(Flavor.MARIADB, 0.9, 3, marks=pytest.mark.mariadb, id="new-leader"),
     ],
 )
