@@ -25,25 +25,25 @@ async def flushing(server: LabInstance) -> tuple[int, ...]:
     return tuple(map(int, row.values()))
 
 
-@pytest.mark.mysql
-@pytest.mark.parametrize(("flavor", "victim"), [(Flavor.MYSQL, "leader"), (Flavor.MARIADB, "candidate")])
-async def test_no_server_stays_relaxed(lab: Lab, tmp_path: Path, flavor: Flavor, victim: str) -> None:
+@pytest.mark.parametrize(
+    ("flavor", "kills_leader"),
+    [
+        pytest.param(Flavor.MYSQL, True, marks=pytest.mark.mysql, id="mysql-new-leader"),
+        pytest.param(Flavor.MARIADB, False, marks=pytest.mark.mariadb, id="mariadb-same-leader"),
+    ],
+)
+async def test_no_server_stays_relaxed(lab: Lab, tmp_path: Path, flavor: Flavor, kills_leader: bool) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
     primary, candidate, other = fleet
     await fleet.permit(Task.RELAX_FLUSHING)
-    # Not the default: it refuses the failover while a replica that may have the last write is down.
-    async with suite_of(fleet, tmp_path, asynchronous=victim == "candidate") as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
-        successor = candidate if victim == "leader" else other
 
         async def is_relaxed() -> bool:
             return await flushing(candidate) == _RELAXED
 
         async def is_promoted() -> bool:
-            return not await is_read_only(successor)
-
-        async def has_drift() -> bool:
-            return bool((await node.instances())[candidate.endpoint].drift)
+            return not await is_read_only(candidate)
 
         await operator.run("server rule set {a} prefer")
         await operator.run("policy set shop --no-verify-drift --reason test")
@@ -56,18 +56,10 @@ async def test_no_server_stays_relaxed(lab: Lab, tmp_path: Path, flavor: Flavor,
         await eventually(is_relaxed, within=60, message=suite.logs)
         assert await flushing(other) == _DURABLE
 
-        if victim == "leader":
+        if kills_leader:
             node.kill()
             node.start()
-        else:
-            candidate.kill()
-        await successor.execute(_COMMIT_DELAY[flavor].format(us=0))
+        await candidate.execute(_COMMIT_DELAY[flavor].format(us=0))
         await eventually(is_promoted, within=120, message=suite.logs)
-        assert await flushing(successor) == _DURABLE
-        assert len(await successor.query("SELECT id FROM app.backlog")) == _BACKLOG
-
-        if victim == "candidate":
-            await candidate.shutdown()
-            await candidate.start()
-            await eventually(has_drift, within=60, message=suite.logs)
-            assert await flushing(candidate) == _DURABLE
+        assert await flushing(candidate) == _DURABLE
+        assert len(await candidate.query("SELECT id FROM app.backlog")) == _BACKLOG

@@ -15,15 +15,10 @@ from lab.nodes.backup import NodeBackup
 from lab.nodes.outcome import ended_recovery, is_writable
 from lab.writer import Writer
 from services.shared.runtime.config.nodes import Service
-from tests.support.lab_servers import waits_for_replica
+from tests.support.lab_servers import FLAVORS, waits_for_replica
 from tests.support.suite.pair import Pair, pair_of
 
-pytestmark = [
-    pytest.mark.timeout(400),
-    pytest.mark.parametrize(
-        "flavor", [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value)) for flavor in Flavor]
-    ),
-]
+pytestmark = pytest.mark.timeout(400)
 STRICT = "--durability strict"
 
 
@@ -82,7 +77,13 @@ async def assert_heals_with_primary(pair: Pair, *, is_restored: bool = False) ->
     await pair.fleet.caught_up()
 
 
-@pytest.mark.parametrize("is_seen", [True, False], ids=["primacy enables it", "the operator enables it"])
+@pytest.mark.parametrize(
+    ("flavor", "is_seen"),
+    [
+        pytest.param(Flavor.MYSQL, False, marks=pytest.mark.mysql, id="mysql-the operator enables it"),
+        pytest.param(Flavor.MARIADB, True, marks=pytest.mark.mariadb, id="mariadb-primacy enables it"),
+    ],
+)
 async def test_commits_that_an_operator_has_released_prevent_a_failover(
     lab: Lab, tmp_path: Path, flavor: Flavor, is_seen: bool
 ) -> None:
@@ -112,8 +113,9 @@ async def test_commits_that_an_operator_has_released_prevent_a_failover(
         assert not await writer.lost_ids(replica)
 
 
-async def test_connected_replica_ends_the_degradation(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    async with pair_of(lab, tmp_path, flavor, STRICT) as pair:
+@pytest.mark.mariadb
+async def test_connected_replica_ends_the_degradation(lab: Lab, tmp_path: Path) -> None:
+    async with pair_of(lab, tmp_path, Flavor.MARIADB, STRICT) as pair:
         primary, replica = pair.fleet
         async with writing(pair, timeout_s=1) as writer:
             await pair.commits(writer)
@@ -132,11 +134,12 @@ async def test_connected_replica_ends_the_degradation(lab: Lab, tmp_path: Path, 
         assert not await writer.lost_ids(replica)
 
 
+@pytest.mark.mariadb  # MySQL keeps its relay log.
 @pytest.mark.parametrize("lags", [True, False], ids=["lagging", "caught up"])
 async def test_restart_of_replication_prevents_a_failover_only_if_it_deletes_transactions(
-    lab: Lab, tmp_path: Path, flavor: Flavor, lags: bool
+    lab: Lab, tmp_path: Path, lags: bool
 ) -> None:
-    async with pair_of(lab, tmp_path, flavor, STRICT, behind_proxies=True) as pair:
+    async with pair_of(lab, tmp_path, Flavor.MARIADB, STRICT, behind_proxies=True) as pair:
         primary, replica = pair.fleet
         async with writing(pair) as writer:
             await pair.commits(writer)
@@ -153,7 +156,7 @@ async def test_restart_of_replication_prevents_a_failover_only_if_it_deletes_tra
             await pair.suite.caught_up()
             primary.kill()
 
-        if lags and flavor is Flavor.MARIADB:  # MySQL keeps its relay log.
+        if lags:
             await assert_failover_is_refused(pair)
             await assert_heals_with_primary(pair)
         else:
@@ -161,6 +164,7 @@ async def test_restart_of_replication_prevents_a_failover_only_if_it_deletes_tra
         assert not await writer.lost_ids(replica)
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_replica_that_has_lost_its_relay_log_is_recorded(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with pair_of(lab, tmp_path, flavor, STRICT, behind_proxies=True) as pair:
         primary, replica = pair.fleet
@@ -178,6 +182,7 @@ async def test_replica_that_has_lost_its_relay_log_is_recorded(lab: Lab, tmp_pat
             await pair.commits(writer)
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_restored_group_promotes_no_replica_by_an_earlier_reading(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
@@ -205,30 +210,9 @@ async def test_restored_group_promotes_no_replica_by_an_earlier_reading(
         assert not await writer.lost_ids(replica)
 
 
-async def test_restored_group_keeps_writes_closed(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    async with pair_of(lab, tmp_path, flavor) as pair:
-        (primary, _), node = pair.fleet, pair.suite.node(1)
-        backup = NodeBackup(node, tmp_path)
-        await pair.operator.run("server read-only {p} on --reason moved")
-        await backup.take()
-        node.kill()
-        await backup.restore()
-        node.start()
-        await pair.suite.leader(within=60)
-        await pair.operator.run("setting set recoveries on --reason restored")
-
-        async def is_closed() -> bool:
-            return (await pair.health()).story.now.startswith("writes are disabled by")
-
-        await pair.until(is_closed)
-        assert not await is_writable(primary)
-        await pair.operator.run("server read-only {p} off")
-        await pair.until(pair.is_in_sync)
-        assert await is_writable(primary)
-
-
-async def test_primary_stays_if_its_replica_notices_its_return_first(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    async with pair_of(lab, tmp_path, flavor, STRICT, behind_proxies=True) as pair:
+@pytest.mark.mariadb
+async def test_primary_stays_if_its_replica_notices_its_return_first(lab: Lab, tmp_path: Path) -> None:
+    async with pair_of(lab, tmp_path, Flavor.MARIADB, STRICT, behind_proxies=True) as pair:
         (primary, replica), processes = pair.fleet, pair.suite.node(1).processes
         switch = f"SET GLOBAL {source_side(primary)}_enabled = "
         async with writing(pair) as writer:

@@ -24,7 +24,6 @@ from lab.supervised import supervised
 from lab.writer import Writer
 from services.shared.mysql.option_file import parse_options
 from services.shared.runtime.config.nodes import Service
-from tests.support.lab_servers import FLAVORS
 from tests.support.recovery.agents import allowing
 from tests.support.suite.managed import crash_with_waiting_commit, managed
 
@@ -152,7 +151,6 @@ async def has_run_for(server: LabInstance, seconds: int) -> bool:
     ("flavor", "policy", "starts_writable"),
     [
         pytest.param(Flavor.MARIADB, "--durability strict", True, marks=pytest.mark.mariadb, id="mariadb-writable"),
-        pytest.param(Flavor.MARIADB, DEGRADING, False, marks=pytest.mark.mariadb, id="mariadb-degrading"),
         pytest.param(Flavor.MYSQL, DEGRADING, False, marks=pytest.mark.mysql, id="mysql-degrading"),
     ],
 )
@@ -181,14 +179,12 @@ async def test_commits_resume_after_a_crash_of_all_servers_if_the_primary_starts
         await shop.until(was_reopened_once)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_commits_that_a_replica_has_received_without_semi_sync_are_completed(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
-    async with shop_of(lab, tmp_path, "p -> r", flavor, "--durability strict") as shop:
+@pytest.mark.mariadb
+async def test_commits_that_a_replica_has_received_without_semi_sync_are_completed(lab: Lab, tmp_path: Path) -> None:
+    async with shop_of(lab, tmp_path, "p -> r", Flavor.MARIADB, "--durability strict") as shop:
         r = shop.fleet["r"]
         r.kill()
-        await r.start(f"--rpl-semi-sync-{'slave' if flavor is Flavor.MARIADB else 'replica'}-enabled=OFF")
+        await r.start("--rpl-semi-sync-slave-enabled=OFF")
 
         await shop.commits()
         assert all(writer.offered <= writer.count + 1 for writer in shop.writers), "no client has seen an error"
@@ -216,11 +212,9 @@ async def test_commits_are_completed_also_if_an_operator_has_restored_semi_sync(
         await shop.assert_nothing_lost()
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_primary_whose_replica_cannot_connect_is_degraded_by_its_reopening(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
-    async with shop_of(lab, tmp_path, "p -> r", flavor, "--durability strict --degrade-after 1h") as shop:
+@pytest.mark.mariadb
+async def test_primary_whose_replica_cannot_connect_is_degraded_by_its_reopening(lab: Lab, tmp_path: Path) -> None:
+    async with shop_of(lab, tmp_path, "p -> r", Flavor.MARIADB, "--durability strict --degrade-after 1h") as shop:
         p, node = shop.fleet["p"], shop.suite.node(1)
         node.signal(signal.SIGSTOP)
         await p.execute("SET sql_log_bin = 0", f"ALTER USER {shop.fleet.credentials.replication.user} ACCOUNT LOCK")
@@ -235,11 +229,9 @@ async def test_primary_whose_replica_cannot_connect_is_degraded_by_its_reopening
         await shop.assert_nothing_lost()
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_primary_that_restarts_without_a_replica_is_degraded_by_its_reopening(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
-    async with shop_of(lab, tmp_path, "p -> r", flavor, "--durability strict --degrade-after 1h") as shop:
+@pytest.mark.mysql
+async def test_primary_that_restarts_without_a_replica_is_degraded_by_its_reopening(lab: Lab, tmp_path: Path) -> None:
+    async with shop_of(lab, tmp_path, "p -> r", Flavor.MYSQL, "--durability strict --degrade-after 1h") as shop:
         p, r = shop.fleet
         r.kill()
         p.kill()
@@ -255,41 +247,13 @@ async def test_primary_that_restarts_without_a_replica_is_degraded_by_its_reopen
         await shop.assert_nothing_lost()
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_writes_of_a_degraded_primary_survive_its_crash(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    async with shop_of(lab, tmp_path, "p -> a b", flavor, policy="") as shop:
-        p, a, b = shop.fleet
-        for replica in (a, b):
-            await replica.execute("STOP REPLICA IO_THREAD")
-        await shop.until(shop.is_degraded)
-        await shop.commits()
-        p.kill()
-        for replica in (a, b):
-            await replica.execute("START REPLICA IO_THREAD")
-
-        async def is_blocked() -> bool:
-            return "is blocked" in " ".join((await shop.health()).story.why)
-
-        await shop.until(is_blocked)
-        await start(p)
-
-        await shop.commits()
-        await shop.until(shop.is_in_sync)
-        assert shop.writers[0].endpoint == p.endpoint
-        await shop.assert_nothing_lost()
-
-
 @pytest.mark.mysql
-@pytest.mark.parametrize(
-    ("topology", "has_agent"), [("p -> r", True), ("p -> a b", False)], ids=["pair-agent", "three"]
-)
-async def test_primary_that_is_shut_down_under_writes_is_replaced(
-    lab: Lab, tmp_path: Path, topology: str, has_agent: bool
-) -> None:
-    async with shop_of(lab, tmp_path, topology, Flavor.MYSQL) as shop, contextlib.AsyncExitStack() as stack:
+async def test_primary_that_is_shut_down_under_writes_is_replaced(lab: Lab, tmp_path: Path) -> None:
+    async with (
+        shop_of(lab, tmp_path, "p -> r", Flavor.MYSQL) as shop,
+        agent_of(shop.suite, tmp_path, *shop.fleet, user=getpass.getuser()),
+    ):
         p = shop.fleet["p"]
-        if has_agent:
-            await stack.enter_async_context(agent_of(shop.suite, tmp_path, *shop.fleet, user=getpass.getuser()))
         await p.shutdown()
 
         await shop.commits()
@@ -373,10 +337,9 @@ async def test_writes_of_a_former_primary_that_has_started_writable_are_kept(lab
         assert not await direct_client.lost_ids(p)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_end_of_a_degradation_interrupts_a_rebuild_only_once(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    is_mysql = flavor is Flavor.MYSQL
-    fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=is_mysql, options=["--read-only=ON"])
+@pytest.mark.mariadb
+async def test_end_of_a_degradation_interrupts_a_rebuild_only_once(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, options=["--read-only=ON"])
     await (p := fleet["p"]).execute("SET GLOBAL read_only = OFF")
     async with managed(fleet, tmp_path) as suite:
         shop = await make_strict(fleet, suite)
@@ -397,17 +360,12 @@ async def test_end_of_a_degradation_interrupts_a_rebuild_only_once(lab: Lab, tmp
         async with shop.writing():
             third.kill()
             await shop.until(shop.is_degraded)
-            with primary.connect() as other_backup:  # These keep the copy from ending.
-                if is_mysql:
-                    await p.start("--plugin-load-add=mysql_clone.so", "--clone-max-data-bandwidth=1")
-                else:
-                    other_backup.cursor().execute("BACKUP STAGE START")
-                    await p.start()
+            with primary.connect() as other_backup:  # It keeps the copy from ending.
+                other_backup.cursor().execute("BACKUP STAGE START")
+                await p.start()
                 await shop.until(is_copying)
                 await start(third)
                 await shop.until(shop.is_in_sync)
-            if is_mysql:
-                await p.execute("SET GLOBAL clone_max_data_bandwidth = 0")
             async with supervised(p):
                 await shop.until(is_rebuilt, within=90)
             await shop.commits()

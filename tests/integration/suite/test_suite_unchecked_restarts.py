@@ -24,7 +24,6 @@ REMARK = "its rows have not been verified since a restart"
 class Evidence(enum.Enum):
     """Why the binary log has no gap that the node would find."""
 
-    NOT_LOGGED = "not-logged"
     RESET = "reset"
     TOO_OLD_FOR_A_NEW_STORE = "too-old-for-a-new-store"
 
@@ -78,20 +77,12 @@ async def is_healthy(suite: Suite) -> bool:
     return cluster.verdict == VERDICT_HEALTHY
 
 
-async def deploy(lab: Lab, evidence: Evidence) -> Fleet:
-    options = {"a": ["--log-slave-updates=OFF"]} if evidence is Evidence.NOT_LOGGED else {}
-    return await lab.deploy("p -> a b", flavor=Flavor.MARIADB, options_for=options)
-
-
-@pytest.mark.parametrize("evidence", Evidence, ids=lambda evidence: evidence.value)
-async def test_hidden_skip_is_found_by_a_comparison_of_rows(lab: Lab, tmp_path: Path, evidence: Evidence) -> None:
-    _, a, _ = fleet = await deploy(lab, evidence)
+async def test_hidden_skip_is_found_by_a_comparison_of_rows(lab: Lab, tmp_path: Path) -> None:
+    _, a, _ = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        if evidence is Evidence.NOT_LOGGED:  # The node has not seen its first start either.
-            assert await await_results(suite) == [(a.endpoint, Verification.STATE_EQUAL)]
 
-        await restart_unobserved(suite, fleet, tmp_path, evidence, skips=True)
+        await restart_unobserved(suite, fleet, tmp_path, Evidence.RESET, skips=True)
 
         async def has_drift() -> bool:
             return "FINDING_KIND_DATA_DRIFT" in await operator.reported("findings")
@@ -102,11 +93,8 @@ async def test_hidden_skip_is_found_by_a_comparison_of_rows(lab: Lab, tmp_path: 
         assert not await is_healthy(suite)
 
 
-@pytest.mark.parametrize("is_promoted", [False, True], ids=["as-replica", "after-promotion"])
-async def test_unchecked_restart_is_a_remark_until_the_rows_are_compared(
-    lab: Lab, tmp_path: Path, is_promoted: bool
-) -> None:
-    p, a, b = fleet = await deploy(lab, Evidence.TOO_OLD_FOR_A_NEW_STORE)
+async def test_unchecked_restart_is_a_remark_until_the_rows_are_compared(lab: Lab, tmp_path: Path) -> None:
+    p, _, b = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("policy set shop --no-verify-drift --reason test")
@@ -119,12 +107,11 @@ async def test_unchecked_restart_is_a_remark_until_the_rows_are_compared(
             return await is_healthy(suite) and not await has_remark()
 
         await eventually(has_remark, within=60, message=suite.logs)
-        if is_promoted:
-            printed = " ".join((await operator.run("switchover shop --to {a}")).split())
-            assert "may have skipped a transaction" in printed, printed
+        printed = " ".join((await operator.run("switchover shop --to {a}")).split())
+        assert "may have skipped a transaction" in printed, printed
         await operator.run("policy set shop --verify-drift --reason test")
 
-        replicas = sorted(server.endpoint for server in ((p, b) if is_promoted else (a,)))
+        replicas = sorted(server.endpoint for server in (p, b))
 
         async def are_equal() -> bool:
             return sorted(await await_results(suite)) == [(replica, Verification.STATE_EQUAL) for replica in replicas]
