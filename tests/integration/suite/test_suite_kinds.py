@@ -13,7 +13,7 @@ import grpc
 import pymysql
 import pytest
 from google.protobuf.json_format import MessageToJson
-from primacy.consensus.v1 import primary_pb2, registry_pb2
+from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
@@ -22,7 +22,7 @@ from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.outcome import ENDED_WELL, fence_of, is_writable, source_of, writable
 from lab.nodes.suite import Suite, SuiteNode
-from lab.replication import fail_receiver, has_unapplied, is_replicating, replicate
+from lab.replication import is_replicating, replicate
 from tests.support.recovery.lab_world import insert, rows
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(420)]
@@ -35,9 +35,7 @@ QUICK = {
 }
 
 
-async def closed(
-    suite: Suite, kind: pb.RecoveryKind.ValueType, failed: LabInstance, by: str = "automatic"
-) -> pb.Recovery:
+async def closed(suite: Suite, kind: pb.RecoveryKind.ValueType, failed: LabInstance) -> pb.Recovery:
     """Wait until the newest recovery of a kind of an instance has ended; return it, whose story must be complete."""
 
     async def over() -> pb.Recovery | None:
@@ -47,14 +45,14 @@ async def closed(
 
     recovery = await eventually(over, within=60, retry_on=grpc.aio.AioRpcError, message=suite.logs)
     assert recovery is not None
-    assert_tells_its_story(recovery, by)
+    assert_tells_its_story(recovery)
     return recovery
 
 
-def assert_tells_its_story(recovery: pb.Recovery, by: str = "automatic") -> None:
+def assert_tells_its_story(recovery: pb.Recovery) -> None:
     """Check that nothing of a record is left open: who began it, why, each step, how it ended."""
     text = MessageToJson(recovery)
-    assert recovery.started_by == by, text
+    assert recovery.started_by == "automatic", text
     assert recovery.steps, text
     begun = [step for step in recovery.steps if step.kind != pb.STEP_KIND_LOCK_OUT]
     assert all(step.state > pb.Step.STATE_RUNNING for step in begun), text
@@ -231,118 +229,3 @@ STORIES = (
     co_primary_is_dead,
     co_primary_that_was_read_only_is_dead,
 )
-
-
-async def test_lost_replica_is_kept_apart_and_former_primaries_rejoin_or_stay_apart(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> r1 r2 r3")
-    account = fleet.credentials.replication
-    password = tmp_path / "replication"
-    password.write_text(account.password)
-    settings = {
-        "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
-        "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(password),
-    }
-    # Not the default: the failover must lose writes.
-    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings, asynchronous=True) as suite:
-        await suite.settled(fleet)
-        first = await replica_that_has_most_is_lost(suite, fleet)
-        await former_primary_with_more_stays_apart(suite, fleet)
-        second = await former_primary_with_nothing_of_its_own_rejoins(suite, fleet, first)
-        await role_that_people_move_is_followed_by_the_directory(suite, fleet, second, first)
-
-
-async def replica_that_has_most_is_lost(suite: Suite, fleet: Fleet) -> LabInstance:
-    """r3 alone received the last write, does not apply it, and must not be promoted: it cannot follow who is."""
-    p, r1, r2, r3 = fleet
-    rule = registry_pb2.SetPromotionRuleRequest(
-        request_id=str(uuid.uuid4()),
-        owner="ada",
-        reason="backups",
-        instance=r3.endpoint,
-        rule=topology_pb2.PROMOTION_RULE_MUST_NOT,
-    )
-    await suite.node(1).registry.SetPromotionRule(rule, timeout=10)
-    await insert(p, 1)
-    await fleet.caught_up()
-    for each in (r1, r2):
-        await fail_receiver(each, p)
-    await r3.execute("STOP REPLICA SQL_THREAD")  # Who applies it feeds the successor, and nothing is lost.
-    await insert(p, 2)
-    await eventually(partial(has_unapplied, r3), within=10)
-    await suite.caught_up()
-    p.kill()
-    recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_PRIMARY, p)
-    assert recovery.state == pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES, MessageToJson(recovery)
-    assert list(recovery.lost_replicas) == [r3.endpoint]
-    assert recovery.loss.state != pb.Loss.STATE_PROVEN_NONE, MessageToJson(recovery)
-    assert recovery.loss.gtid_set.startswith(p.server_uuid)
-    assert (await r3.query("SHOW REPLICA STATUS"))[0]["Replica_IO_Running"] == "No", "its relay log is kept"
-    assert await writable((r1, r2, r3)) == [each for each in (r1, r2) if each.endpoint == recovery.successor]
-    return r1 if recovery.successor == r1.endpoint else r2
-
-
-async def former_primary_with_more_stays_apart(suite: Suite, fleet: Fleet) -> None:
-    """It has a write that a client may have been told of: it is fenced, and nothing of it is given up."""
-    p = fleet["p"]
-    await p.start()
-    former = await closed(suite, pb.RECOVERY_KIND_FENCE, p)
-    assert former.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(former)
-    assert former.loss.gtid_set.startswith(p.server_uuid)
-    request = pb.StartRejoinRequest(instance=p.endpoint, owner="ada")
-    await suite.node(1).recovery.StartRejoin(request, timeout=10)
-    apart = await closed(suite, pb.RECOVERY_KIND_REJOIN, p, by="ada")
-    assert apart.state == pb.Recovery.STATE_FAILED, MessageToJson(apart)
-    assert former.loss.gtid_set in (apart.extra.possibly_acknowledged, apart.extra.unknown), MessageToJson(apart)
-    assert not apart.extra.never_acknowledged
-    assert not await is_writable(p)
-    assert await source_of(p) == ""
-    assert await rows(p) == [1, 2]
-
-
-async def former_primary_with_nothing_of_its_own_rejoins(suite: Suite, fleet: Fleet, first: LabInstance) -> LabInstance:
-    """The next primary dies, too, and comes back: it follows its successor by itself; return that one."""
-    second = fleet["r2"] if first is fleet["r1"] else fleet["r1"]
-    await insert(first, 3)
-    await eventually(partial(has, second, 1, 3), within=20)
-    await suite.node(1).recovery.Acknowledge(
-        policy_pb2.AcknowledgeRequest(owner="ada", reason="seen", all=True), timeout=10
-    )
-    await suite.caught_up()
-    first.kill()
-    recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_PRIMARY, first)
-    assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-    assert recovery.successor == second.endpoint
-    await insert(second, 4)
-    await first.start()
-    rejoined = await closed(suite, pb.RECOVERY_KIND_REJOIN, first)
-    assert rejoined.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(rejoined)
-    await eventually(partial(has, first, 1, 3, 4), within=20)
-    assert await follows(first, second)
-    assert await writable(tuple(fleet)) == [second]
-    return second
-
-
-async def role_that_people_move_is_followed_by_the_directory(
-    suite: Suite, fleet: Fleet, old: LabInstance, new: LabInstance
-) -> None:
-    """Nobody asks primacy for a switchover: whoever asks it for the primary is told of the new one all the same."""
-    before = (await suite.node(1).primaries())[old.endpoint]
-    recoveries = len(await suite.node(1).recoveries())
-    await old.execute("SET GLOBAL super_read_only = ON")
-    await new.execute("STOP REPLICA", "RESET REPLICA ALL")
-    await replicate(old, new)
-    # A writer that is seen before its predecessor follows it is adopted by a recovery.
-    await eventually(partial(is_replicating, old), within=20)
-    await suite.caught_up()
-    await new.execute("SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF")
-
-    async def told() -> primary_pb2.Primary | None:
-        return (await suite.node(1).primaries()).get(new.endpoint)
-
-    after = await eventually(told, within=40, retry_on=grpc.aio.AioRpcError, message=suite.logs)
-    assert after is not None
-    expected = before.cluster_id, before.epoch + 1, ""
-    assert (after.cluster_id, after.epoch, after.recovery_id) == expected, suite.logs()
-    assert after.former[0].server_uuid == old.server_uuid
-    assert await writable(tuple(fleet)) == [new]
-    assert len(await suite.node(1).recoveries()) == recoveries

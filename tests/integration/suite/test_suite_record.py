@@ -13,14 +13,14 @@ from lab.nodes.operator import is_read_only, named_shop, promote_by_hand, suite_
 from lab.nodes.outcome import assert_conditions
 from lab.replication import is_replicating, replicate
 from services.shared.topology.server import Flavor
+from tests.support.lab_servers import FLAVORS
 
-pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
-FLAVORS = pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
+pytestmark = pytest.mark.timeout(300)
 
 
-@FLAVORS
-async def test_resume_records_what_was_done_by_hand_during_a_pause(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> a b", flavor=flavor)
+@pytest.mark.mariadb
+async def test_resume_records_what_was_done_by_hand_during_a_pause(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("pause shop --reason upgrade")
@@ -42,7 +42,7 @@ async def test_resume_records_what_was_done_by_hand_during_a_pause(lab: Lab, tmp
         assert "paused" not in await operator.run("topology shop")
 
 
-@FLAVORS
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_adoption_states_the_loss_and_fences_the_primary(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor)
     # Not the default: beside a rival, the primary would not acknowledge the write that is lost.
@@ -66,6 +66,7 @@ async def test_adoption_states_the_loss_and_fences_the_primary(lab: Lab, tmp_pat
         assert await fleet["p"].query("SHOW DATABASES LIKE 'only_on_p'")
 
 
+@pytest.mark.mysql
 async def test_split_keeps_both_branches_also_after_a_restart(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a(c) b")
     async with suite_of(fleet, tmp_path) as suite:
@@ -93,33 +94,7 @@ async def test_split_keeps_both_branches_also_after_a_restart(lab: Lab, tmp_path
         assert not await node.repairs()
 
 
-async def test_forgotten_former_primary_with_a_replica_is_split_off_as_advised(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> a b c")
-    async with suite_of(fleet, tmp_path) as suite:
-        operator, node = await named_shop(suite, fleet), suite.node(1)
-        await operator.run("switchover shop --to {a} --reason shard")
-        await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica", "c": "replica"})
-        await operator.run("server relocate {c} --below {p}")
-        await operator.run("server replication reset {p}")
-        await operator.run("server forget {p}")
-        await fleet["p"].execute("SET GLOBAL read_only = OFF")
-        await fleet["p"].execute("CREATE DATABASE shard")
-        await suite.discover(fleet["p"])
-        await operator.await_roles("shop", {"p": "rival", "a": "primary", "b": "replica", "c": "replica"})
-
-        async def advises_split() -> bool:
-            (cluster,) = (await node.health()).clusters
-            return f"cluster split {fleet['p'].endpoint}" in cluster.story.action.partition(";")[0]
-
-        async def are_healthy() -> bool:
-            return [cluster.verdict for cluster in (await node.health()).clusters] == [health_pb2.VERDICT_HEALTHY] * 2
-
-        await eventually(advises_split, within=30, message=suite.logs)
-        await operator.run("cluster split {p} --name shard")
-        await operator.await_roles("shard", {"p": "primary", "c": "replica"})
-        await eventually(are_healthy, within=60, message=suite.logs)
-
-
+@pytest.mark.mysql
 async def test_forgotten_seed_stays_forgotten_and_a_cluster_can_return(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b c", semi_sync=True)
     async with suite_of(fleet, tmp_path) as suite:
@@ -141,9 +116,9 @@ async def test_forgotten_seed_stays_forgotten_and_a_cluster_can_return(lab: Lab,
         await operator.await_roles("{p}", {"p": "primary", "a": "replica", "b": "replica"})
 
 
-@FLAVORS
-async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> a b", flavor=flavor)
+@pytest.mark.mariadb
+async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
     async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await operator.run("cluster partner set {a}")

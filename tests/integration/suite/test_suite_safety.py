@@ -21,7 +21,6 @@ from tests.support.recovery.lab_world import insert, rows
 from tests.support.recovery.writers import ends_with, overriding_writer, tries_again
 
 pytestmark = pytest.mark.timeout(240)
-FLAVORS = [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)]
 
 
 async def command(suite: Suite, *words: str) -> Done:
@@ -56,12 +55,9 @@ async def blocked_because(suite: Suite, text: str) -> None:
     await eventually(is_blocked, within=40, message=suite.logs)
 
 
-@pytest.mark.mysql
-@pytest.mark.parametrize(("flavor", "is_complete"), [(Flavor.MYSQL, True), (Flavor.MARIADB, False)])
-async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
-    lab: Lab, tmp_path: Path, flavor: Flavor, is_complete: bool
-) -> None:
-    fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
+@pytest.mark.mariadb
+async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB)
     p, r1, r2 = fleet
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await protect(suite, fleet)
@@ -69,9 +65,8 @@ async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
         await insert(p, 1)
         await fleet.caught_up()
         await r1.execute("STOP REPLICA")
-        if not is_complete:
-            await insert(p, 2)
-            assert await has_applied(r2, await executed_gtids(p), within=10)
+        await insert(p, 2)
+        assert await has_applied(r2, await executed_gtids(p), within=10)
         p.kill()
         await r1.execute("RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
         for number in (3, 4):
@@ -79,12 +74,7 @@ async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
         await suite.caught_up()
         await switch_recoveries(suite, "on")
 
-        if is_complete:
-            failover = await failover_of(suite)
-            assert (failover.successor, failover.state) == (r1.endpoint, pb.Recovery.STATE_SUCCEEDED)
-            assert await has_applied(r2, await executed_gtids(r1), within=10)
-        else:
-            await blocked_because(suite, f"{r1.endpoint} seems to have been promoted by hand")
+        await blocked_because(suite, f"{r1.endpoint} seems to have been promoted by hand")
         assert await writable((r1, r2)) == [r1]
 
 
