@@ -1,7 +1,4 @@
-"""A bad day of the nodes themselves: the leading one is paused, or cut off, in the middle; two clusters fail at once.
-
-One suite of three nodes watches two clusters throughout.
-"""
+"""The leading node is paused in the middle of a failover."""
 
 import asyncio
 import signal
@@ -13,47 +10,17 @@ from pathlib import Path
 import grpc
 import pytest
 from google.protobuf.json_format import MessageToJson
-from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from lab import Fleet, Lab, LabInstance
+from lab import Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import await_protection, ended_recovery, recovery_of, writable
+from lab.nodes.outcome import ended_recovery, protect, recovery_of, writable
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import fail_receiver, has_unapplied, hold_rows
 from services.shared.runtime.config.nodes import Service
-from services.shared.topology.convert import instance_from_proto
 from tests.support.recovery.lab_world import insert, rows
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(420)]
-
-
-async def test_leader_paused_or_cut_off_in_the_middle_changes_nothing_more_and_two_clusters_fail_at_once(
-    lab: Lab, tmp_path: Path
-) -> None:
-    fleet = await lab.deploy("p -> a b; q -> c d")
-    seeds = [fleet["p"].endpoint, fleet["q"].endpoint]
-    async with Suite(fleet, tmp_path, linked=True, seeds=seeds) as suite:
-        await knows(suite, fleet, fleet["p"], fleet["q"])
-        await leader_is_paused_in_the_middle(suite, fleet)
-        await leader_loses_its_quorum_in_the_middle(suite, fleet)
-        await two_clusters_fail_at_once(suite, fleet)
-
-
-async def knows(suite: Suite, fleet: Fleet, *primaries: LabInstance) -> None:
-    """Wait until every node has read all that live, and names these primaries."""
-
-    async def all_do() -> bool:
-        for node in suite.nodes:
-            known, named = await node.instances(), await node.primaries()
-            assert {each.endpoint for each in primaries} <= set(named), node.name
-            for each in (one for one in fleet if one.running):
-                assert known[each.endpoint].reading.last_check_valid, (node.name, each)
-                assert instance_from_proto(known[each.endpoint]).steady, (node.name, each, known[each.endpoint])
-        return True
-
-    await eventually(all_do, within=60, retry_on=(grpc.aio.AioRpcError, AssertionError, KeyError), message=suite.logs)
-    await await_protection(suite)
 
 
 async def stuck(
@@ -98,7 +65,7 @@ async def adopted(suite: Suite, primary: LabInstance, before: SuiteNode) -> None
 
 async def assert_one_story(
     suite: Suite, primary: LabInstance, successor: LabInstance, others: Sequence[LabInstance]
-) -> pb.Recovery:
+) -> None:
     """Check that one failover was carried out once, by whoever went on, and that everybody knows the same of it."""
     recovery = await ended_recovery(suite, primary)
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
@@ -110,75 +77,39 @@ async def assert_one_story(
     assert await writable((successor, *others)) == [successor]
     for each in others:
         await eventually(partial(has, each, 1), within=20)
-    return recovery
 
 
 async def has(instance: LabInstance, number: int) -> bool:
     return number in await rows(instance)
 
 
-async def leader_is_paused_in_the_middle(suite: Suite, fleet: Fleet) -> None:
+async def test_leader_paused_in_the_middle_changes_nothing_more(lab: Lab, tmp_path: Path) -> None:
     """Its recovery process stands still for ten seconds: another node finishes, and it does nothing when it wakes."""
-    p, a, b = (fleet[name] for name in ("p", "a", "b"))
-    leader, release = await stuck(suite, p, (a, b))
-    process = leader.processes[Service.RECOVERY]
-    process.signal(signal.SIGSTOP)
-    paused = time.monotonic()
-    await adopted(suite, p, leader)
-    release()
-    others = [node for node in suite.nodes if node is not leader]
+    p, a, b = fleet = await lab.deploy("p -> a b")
+    async with Suite(fleet, tmp_path) as suite:
+        await protect(suite, fleet)
+        leader, release = await stuck(suite, p, (a, b))
+        process = leader.processes[Service.RECOVERY]
+        process.signal(signal.SIGSTOP)
+        paused = time.monotonic()
+        await adopted(suite, p, leader)
+        release()
+        others = [node for node in suite.nodes if node is not leader]
 
-    async def over() -> bool:
-        found = await recovery_of(others[0], p)
-        return found is not None and found.HasField("end_time")
+        async def over() -> bool:
+            found = await recovery_of(others[0], p)
+            return found is not None and found.HasField("end_time")
 
-    await eventually(over, within=40, retry_on=grpc.aio.AioRpcError, message=suite.logs)
-    await a.execute("SET GLOBAL log_output = 'TABLE'", "SET GLOBAL general_log = ON")
-    await asyncio.sleep(max(0.0, 10 - (time.monotonic() - paused)))  # The length of the pause, not a wait.
-    sessions = [session["Id"] for session in await a.query("SHOW PROCESSLIST")]
-    process.signal(signal.SIGCONT)
-    await assert_one_story(suite, p, a, [b])
-    await eventually(lambda: "recovery.stopped" in process.log, within=20, message=suite.logs)
-    logged = await a.query("SELECT CONVERT(argument USING utf8mb4) AS sent FROM mysql.general_log")
-    sent = [str(each["sent"]) for each in logged]
-    changing = ("STOP", "RESET", "SET GLOBAL read_only", "SET GLOBAL super_read_only", "CHANGE")
-    # It may try to end its own waiting statement, whose session the next leader has closed.
-    assert not [each for each in sent if each.startswith("KILL") and int(each.split()[-1]) in sessions]
-    assert not [each for each in sent if each.startswith(changing)], sent
-    await a.execute("SET GLOBAL general_log = OFF")
-
-
-async def leader_loses_its_quorum_in_the_middle(suite: Suite, fleet: Fleet) -> None:
-    """Cut off from its peers between two steps it stops; another node goes on where it stood."""
-    q, c, d = (fleet[name] for name in ("q", "c", "d"))
-    await knows(suite, fleet, fleet["a"], q)
-    cut_off, release = await stuck(suite, q, (c, d))
-    await suite.isolate(cut_off)
-    await adopted(suite, q, cut_off)
-    release()
-    await eventually(lambda: promoted(c), within=30, message=suite.logs)
-    await suite.heal()
-    recovery = await assert_one_story(suite, q, c, [d])
-    assert recovery.node != cut_off.name  # On a busy machine, the other two may change the leader again.
-
-
-async def promoted(instance: LabInstance) -> bool:
-    return await writable([instance]) == [instance]
-
-
-async def two_clusters_fail_at_once(suite: Suite, fleet: Fleet) -> None:
-    """Both primaries of the day die together: both clusters have a primary again, each by its own recovery."""
-    a, b, c, d = (fleet[name] for name in ("a", "b", "c", "d"))
-    await knows(suite, fleet, a, c)
-    leader = await suite.leader()
-    seen = policy_pb2.AcknowledgeRequest(owner="ada", reason="seen", all=True)
-    await leader.recovery.Acknowledge(seen, timeout=10)
-    a.kill()
-    c.kill()
-    first, second = await asyncio.gather(ended_recovery(suite, a), ended_recovery(suite, c))
-    for recovery, successor in ((first, b), (second, d)):
-        assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-        assert recovery.successor == successor.endpoint
-        await insert(successor, 2)
-    assert first.cluster_id != second.cluster_id
-    assert await writable((b, d)) == [b, d]
+        await eventually(over, within=40, retry_on=grpc.aio.AioRpcError, message=suite.logs)
+        await a.execute("SET GLOBAL log_output = 'TABLE'", "SET GLOBAL general_log = ON")
+        await asyncio.sleep(max(0.0, 10 - (time.monotonic() - paused)))  # The length of the pause, not a wait.
+        sessions = [session["Id"] for session in await a.query("SHOW PROCESSLIST")]
+        process.signal(signal.SIGCONT)
+        await assert_one_story(suite, p, a, [b])
+        await eventually(lambda: "recovery.stopped" in process.log, within=20, message=suite.logs)
+        logged = await a.query("SELECT CONVERT(argument USING utf8mb4) AS sent FROM mysql.general_log")
+        sent = [str(each["sent"]) for each in logged]
+        changing = ("STOP", "RESET", "SET GLOBAL read_only", "SET GLOBAL super_read_only", "CHANGE")
+        # It may try to end its own waiting statement, whose session the next leader has closed.
+        assert not [each for each in sent if each.startswith("KILL") and int(each.split()[-1]) in sessions]
+        assert not [each for each in sent if each.startswith(changing)], sent

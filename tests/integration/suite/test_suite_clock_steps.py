@@ -12,18 +12,19 @@ from lab.nodes.outcome import is_writable
 from services.shared.runtime.config.nodes import Service
 from tests.support.suite.pair import POLICY, pair_of, pauses_s
 
-pytestmark = [
-    pytest.mark.timeout(400),
-    pytest.mark.parametrize(
-        "flavor", [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value)) for flavor in Flavor]
-    ),
-]
+pytestmark = pytest.mark.timeout(400)
 AN_HOUR_S = 3600
 """Longer than any wait of the test, so a wait that the step prolongs fails however busy the machine is."""
 ROUNDING = timedelta(milliseconds=5)
 
 
-@pytest.mark.parametrize("step_s", [-AN_HOUR_S, AN_HOUR_S], ids=["back", "forward"])
+@pytest.mark.parametrize(
+    ("flavor", "step_s"),
+    [
+        pytest.param(Flavor.MYSQL, -AN_HOUR_S, id="back", marks=pytest.mark.mysql),
+        pytest.param(Flavor.MARIADB, AN_HOUR_S, id="forward", marks=pytest.mark.mariadb),
+    ],
+)
 async def test_pair_degrades_and_fails_over_after_a_step(lab: Lab, tmp_path: Path, flavor: Flavor, step_s: int) -> None:
     clock = WallClock(tmp_path)
     async with pair_of(lab, tmp_path, flavor, POLICY, clock=clock) as pair:

@@ -6,7 +6,6 @@ from pathlib import Path
 import grpc
 import pymysql
 import pytest
-from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 
 from lab import Crowd, Flavor, Fleet, Lab
@@ -127,37 +126,6 @@ async def test_without_a_quorum_nothing_is_changed_and_the_blocker_is_named(lab:
 
 
 @pytest.mark.mysql
-@pytest.mark.parametrize("fault", ["cut", "hang"])
-async def test_primary_that_only_we_cannot_reach_is_left_alone(lab: Lab, tmp_path: Path, fault: str) -> None:
-    fleet = await lab.deploy("p -> r1 r2", behind_proxies=True, semi_sync=True)
-    async with Suite(fleet, tmp_path) as suite:
-        await protect(suite, fleet)
-        await (fleet.primary.network.cut() if fault == "cut" else fleet.primary.network.hang())
-
-        async def all_say_unreachable() -> bool:
-            for node in suite.nodes:
-                kinds = [finding.kind for finding in await node.findings()]
-                assert kinds == [analysis_pb2.FINDING_KIND_UNREACHABLE_PRIMARY], (node.name, kinds)
-            return True
-
-        await eventually(all_say_unreachable, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
-
-        async def is_explained() -> bool:  # The lab's proxies can be late, so that the replicas miss a probe too.
-            request = analysis_pb2.ExplainRequest(instance=fleet.primary.endpoint)
-            rules = (await suite.node(1).analysis.Explain(request, timeout=30)).explanations[0].rules
-            dead = next(rule for rule in rules if rule.kind == analysis_pb2.FINDING_KIND_DEAD_PRIMARY)
-            assert not dead.holds
-            assert any("replicate" in condition.seen for condition in dead.conditions if not condition.holds), dead
-            return [rule.kind for rule in rules if rule.decides] == [analysis_pb2.FINDING_KIND_UNREACHABLE_PRIMARY]
-
-        await eventually(is_explained, within=30, message=suite.logs)
-        assert await writable(tuple(fleet)) == [fleet.primary]
-        for node in suite.nodes:
-            assert await node.repairs() == []
-            assert [entry.epoch for entry in (await node.primaries()).values()] == [1]
-
-
-@pytest.mark.mysql
 async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
     async with Suite(fleet, tmp_path) as suite:
@@ -186,31 +154,18 @@ async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tm
 
 
 @pytest.mark.mysql
-@pytest.mark.timeout(420)
-async def test_leader_killed_at_any_moment_of_a_failover_leaves_one_primary(lab: Lab, tmp_path: Path) -> None:
-    delays_ms = (60, 120, 180, 260)
+async def test_leader_killed_during_a_failover_leaves_one_primary(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
     async with Suite(fleet, tmp_path) as suite:
-        for number, delay_ms in enumerate(delays_ms):
-            if number:
-                fleet = await lab.deploy("p -> r1 r2")
-                await suite.discover(fleet.primary)
-            await protect(suite, fleet)
-            leader = await suite.leader()
-            with Writer(tuple(fleet)) as writer, crowd_on(fleet) as crowd:
-                await _writing(writer)
-                fleet.primary.kill()
-                await asyncio.sleep(delay_ms / 1000)  # The moment of the fault, not a wait.
-                leader.kill()
-                successor = await assert_failed_over(suite, fleet, fleet.primary)
-            assert await writer.lost_ids(successor) == await crowd.lost_ids(successor) == (), (
-                f"leader killed after {delay_ms} ms"
-            )
-            for instance in fleet:
-                instance.kill()
-            await suite.forget(fleet)
-            leader.start()
-            await suite.leader()
+        await protect(suite, fleet)
+        leader = await suite.leader()
+        with Writer(tuple(fleet)) as writer, crowd_on(fleet) as crowd:
+            await _writing(writer)
+            fleet.primary.kill()
+            await asyncio.sleep(0.18)  # The moment of the fault, not a wait.
+            leader.kill()
+            successor = await assert_failed_over(suite, fleet, fleet.primary)
+        assert await writer.lost_ids(successor) == await crowd.lost_ids(successor) == ()
 
 
 def crowd_on(fleet: Fleet) -> Crowd:

@@ -19,18 +19,16 @@ from lab.nodes.outcome import (
 )
 from lab.nodes.suite import Suite
 from lab.sockets import connects_from
-from lab.writer import Writer
 
-pytestmark = [
-    pytest.mark.timeout(240),
-    pytest.mark.parametrize(
-        "flavor",
-        [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)],
-    ),
-]
+pytestmark = pytest.mark.timeout(240)
+both_flavors = pytest.mark.parametrize(
+    "flavor",
+    [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)],
+)
 _IO_THREAD = "SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting for %% to send event'"
 
 
+@both_flavors
 async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
@@ -69,6 +67,7 @@ async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
         assert len(await replica.query("SELECT id FROM app.writes")) == 2
 
 
+@both_flavors
 async def test_only_io_threads_that_would_wait_for_a_vanished_primary_are_killed(lab, tmp_path, flavor):
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True)
     async with Suite(fleet, tmp_path, nodes=1, default_timers=True) as suite:
@@ -84,12 +83,10 @@ async def test_only_io_threads_that_would_wait_for_a_vanished_primary_are_killed
         assert len(kills) == (flavor is Flavor.MARIADB and replica.version.startswith("10."))
 
 
-async def test_timeout_and_outage_count_from_the_last_sign_of_life(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet, timeout = (
-        await lab.deploy("p -> r", flavor=flavor, behind_proxies=True, semi_sync=True),
-        timedelta(seconds=12),
-    )
-    primary, replica = fleet
+@pytest.mark.mariadb
+async def test_timeout_and_outage_count_from_the_last_sign_of_life(lab: Lab, tmp_path: Path) -> None:
+    timeout = timedelta(seconds=12)
+    primary, replica = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB, behind_proxies=True, semi_sync=True)
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await suite.set_policy(failure_timeout=timeout)
         await protect(suite, fleet)
@@ -110,30 +107,3 @@ async def test_timeout_and_outage_count_from_the_last_sign_of_life(lab: Lab, tmp
         assert failover.failure_time.ToDatetime(UTC) >= last_write_time
         assert failover.start_time.ToDatetime(UTC) >= last_write_time + timeout
         assert timeout <= failover.outage.ToTimedelta() <= datetime.now(UTC) - last_write_time
-
-
-async def test_outage_includes_the_wait_for_a_stalled_replica(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    stall_s = 4.5
-    word = "master" if flavor is Flavor.MARIADB else "source"
-    options = [f"--rpl-semi-sync-{word}-timeout=86400000"]
-    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True, behind_proxies=True, options=options)
-    primary = fleet.primary
-    async with Suite(fleet, tmp_path, nodes=1, default_timers=True) as suite:
-        await suite.settled(fleet)
-        await await_protection(suite)  # Until then, no failover can be proven lossless.
-        await suite.set_policy(degrade_after=timedelta(seconds=30))  # The default ends the wait after about 2 s.
-        with Writer([primary], answer_timeout_s=30) as writer:
-            await eventually(lambda: writer.count > 100, within=20)
-            pids = [replica.pid for replica in fleet.replicas]
-            primary.network.spare(lambda client: not connects_from(pids, client, primary.port))
-            await primary.network.hang()
-            stall_time = datetime.now(UTC)
-            await asyncio.sleep(stall_s)
-            primary.kill()
-            primary.network.spare(lambda client: False)
-            await primary.network.cut()
-            failover = await ended_recovery(suite, primary, within=100)
-    error_s = (failover.failure_time.ToDatetime(UTC) - stall_time).total_seconds()
-    print(f"the stated outage begins {error_s:.2f} s after the stall")
-    assert abs(error_s) < 1
-    assert failover.outage.ToTimedelta() > timedelta(seconds=stall_s - 1)

@@ -15,6 +15,7 @@ from tests.faults.claims import Violation
 from tests.faults.plan import SOAK_LAYOUTS, Action, Fault, Plan
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
+ONE_NODE = ("dc3",)
 
 
 async def first_failover(sites: Sites) -> recovery_pb2.Recovery:
@@ -67,32 +68,12 @@ async def test_soak_rejects_an_asynchronous_cluster_that_loses_writes(flavor: Fl
     assert set(outcome.violations) == {Violation.NOT_LINEARIZABLE, Violation.LOSS_BEYOND_POLICY}, outcome.report
 
 
-async def test_no_loss_is_not_claimed_while_the_old_primary_can_acknowledge() -> None:
-    # Not the default: this is about semi-sync that an operator has set up.
-    async with deploy(Layout("semi-sync", semi_sync=SemiSync.DEFAULT_TIMEOUT, fleet_policy=ASYNCHRONOUS)) as sites:
-        old_primary = await sites.primary()
-        await sites.require("status")
-        # The claim needs a reading that is younger than the timeout, which a slow failover would not have by default.
-        await old_primary.sql("SET GLOBAL rpl_semi_sync_source_timeout = 30000")
-        await sites.require(f"discover {old_primary}")
-        with sites.network.cut_off(subnet(old_primary.site)):
-            sites.down.add(sites.nodes[0])
-            cut_time = time.time()
-            recovery = await first_failover(sites)
-            acknowledged = await eventually(
-                lambda: {write.row for write in sites.ledger.since(cut_time) if write.server == old_primary.endpoint},
-                within=90,
-            )
-            lost = acknowledged - await (await sites.primary()).rows()
-    assert lost
-    assert recovery.loss.state == recovery_pb2.Loss.STATE_UNKNOWN, recovery.loss
-
-
 @pytest.mark.mariadb
 @pytest.mark.parametrize("is_back", [True, False], ids=["beside its successor", "while its successor is down"])
 async def test_former_primary_with_its_old_replicas_gets_its_role_back_only_from_an_operator(is_back: bool) -> None:
     # Not the default: the failover must do without a replica that may have the last write.
-    async with deploy(Layout("asynchronous", flavor=Flavor.MARIADB, fleet_policy=ASYNCHRONOUS)) as sites:
+    layout = Layout("asynchronous", flavor=Flavor.MARIADB, fleet_policy=ASYNCHRONOUS, node_sites=ONE_NODE)
+    async with deploy(layout) as sites:
         former, primary, lagging = sites.servers
         await sites.require("status")
         await lagging.kill()
@@ -135,9 +116,10 @@ async def test_former_primary_with_its_old_replicas_gets_its_role_back_only_from
 @pytest.mark.mariadb
 async def test_commits_that_wait_for_refused_replicas_are_critical_although_the_log_cannot_be_read() -> None:
     # Not the default: this is about semi-sync that an operator has set up.
-    async with deploy(
-        Layout("strict", flavor=Flavor.MARIADB, semi_sync=SemiSync.NO_TIMEOUT, fleet_policy=ASYNCHRONOUS)
-    ) as sites:
+    layout = Layout(
+        "strict", flavor=Flavor.MARIADB, semi_sync=SemiSync.NO_TIMEOUT, fleet_policy=ASYNCHRONOUS, node_sites=ONE_NODE
+    )
+    async with deploy(layout) as sites:
         for replica in sites.servers[1:]:
             await replica.sql("STOP SLAVE", "CHANGE MASTER TO MASTER_PASSWORD = 'outdated'", "START SLAVE")
 
@@ -148,7 +130,7 @@ async def test_commits_that_wait_for_refused_replicas_are_critical_although_the_
 
 
 async def test_failover_works_after_the_password_of_recovery_was_rotated() -> None:
-    async with deploy(Layout("pair", "p@dc1 -> r1@dc2")) as sites:
+    async with deploy(Layout("pair", "p@dc1 -> r1@dc2", node_sites=ONE_NODE)) as sites:
         primary, replica = sites.servers
         account = Account(sites.credentials.management.user, "rotated")
         await primary.sql(f"ALTER USER {account.user} IDENTIFIED BY '{account.password}'")

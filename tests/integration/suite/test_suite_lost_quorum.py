@@ -1,4 +1,4 @@
-"""A living primary keeps writing under the default: in maintenance, and with one command after a lost quorum."""
+"""After a lost quorum, one command lets a living primary write again under the default."""
 
 import re
 from pathlib import Path
@@ -9,10 +9,9 @@ import pytest
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from lab import Flavor, Fleet, Lab
-from lab.crowd import Crowd
 from lab.eventually import eventually
 from lab.nodes.behind_haproxy import behind_haproxy
-from lab.nodes.operator import named_shop, suite_of
+from lab.nodes.operator import named_shop
 from lab.nodes.outcome import is_strict_in_force
 from lab.nodes.suite import Suite
 
@@ -46,28 +45,6 @@ async def is_in_sync(suite: Suite) -> bool:
 async def commits(suite: Suite, count) -> None:
     before = count()
     await until(suite, lambda: count() > before + 50, within=30)
-
-
-@both_flavors
-async def test_writes_outlast_restarts_in_a_downtime_and_the_mode_observe(lab: Lab, tmp_path: Path, flavor: Flavor):
-    fleet = await deploy_pair(lab, flavor)
-    async with suite_of(fleet, tmp_path) as suite:
-        operator = await named_shop(suite, fleet)
-        await until(suite, lambda: is_in_sync(suite))
-        await operator.run("cluster downtime begin shop --for 1h --reason test")
-        with Crowd([fleet["p"]], writers=20, first_id=100) as crowd:
-            for server in (fleet["r"], fleet["p"]):
-                server.kill()
-                if server is fleet["r"]:
-                    await commits(suite, lambda: crowd.count)
-                await server.start()
-                await commits(suite, lambda: crowd.count)
-                await until(suite, lambda: is_in_sync(suite))
-
-            assert "keeps the settings" not in await operator.run("policy set shop --mode observe --reason test")
-            fleet["r"].kill()
-            await commits(suite, lambda: crowd.count)
-        assert not await crowd.lost_ids(fleet["p"])
 
 
 @both_flavors

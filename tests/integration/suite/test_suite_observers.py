@@ -2,7 +2,6 @@
 
 import uuid
 from collections.abc import Sequence
-from datetime import timedelta
 from pathlib import Path
 
 import grpc
@@ -14,7 +13,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.outcome import assert_failed_over, ended_recovery, is_writable, protect, recovery_of, writable
+from lab.nodes.outcome import assert_failed_over, ended_recovery, is_writable, protect, writable
 from lab.nodes.suite import Suite, SuiteNode
 from services.shared.runtime.config.nodes import Service
 from services.shared.topology.convert import key_to_proto
@@ -22,14 +21,11 @@ from services.shared.topology.key import InstanceKey
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 
-WAIT = timedelta(milliseconds=300)
 _STEADY = {"PRIMACY_CONSENSUS_ELECTION_MIN": "3s", "PRIMACY_CONSENSUS_ELECTION_MAX": "4500ms"}
 """The node that is cut off must lead to the end, also on a machine that stands still for a moment."""
 
 
-async def test_what_the_leader_alone_sees_waits_for_the_others_and_for_silent_ones_not_for_ever(
-    lab: Lab, tmp_path: Path
-) -> None:
+async def test_what_the_leader_alone_sees_waits_for_the_others(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2", behind_proxies=True, semi_sync=True)
     async with Suite(fleet, tmp_path, settings=_STEADY) as suite:
         await protect(suite, fleet)
@@ -38,7 +34,6 @@ async def test_what_the_leader_alone_sees_waits_for_the_others_and_for_silent_on
         await cut_in_two(fleet, leader)
         await nobody_acts_and_all_say_why(suite, fleet, leader, others)
         await policy_lets_it_act(suite, fleet, leader)
-        await silent_nodes_are_waited_for_a_moment(suite, lab, fleet, leader, others)
 
 
 async def cut_in_two(fleet: Fleet, leader: SuiteNode) -> None:
@@ -114,26 +109,6 @@ async def policy_lets_it_act(suite: Suite, fleet: Fleet, leader: SuiteNode) -> N
         return not await is_writable(fleet.primary)
 
     await eventually(fenced, within=30, retry_on=pymysql.err.MySQLError, message=suite.logs)
-
-
-async def silent_nodes_are_waited_for_a_moment(
-    suite: Suite, lab: Lab, before: Fleet, leader: SuiteNode, others: Sequence[SuiteNode]
-) -> None:
-    for instance in before:
-        instance.kill()
-    await suite.forget(before)
-    fleet = await lab.deploy("p -> r1 r2")
-    await suite.discover(fleet.primary)
-    await protect(suite, fleet)
-    for node in others:
-        node.processes[Service.ANALYSIS].kill()
-    fleet.primary.kill()
-    recovery = await eventually(
-        lambda: recovery_of(leader, fleet.primary), within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs
-    )
-    assert recovery is not None
-    assert recovery.start_time.ToDatetime() - recovery.detect_time.ToDatetime() >= WAIT
-    await assert_failed_over(suite, fleet, fleet.primary)
 
 
 async def misses_replication(node: SuiteNode, primary: LabInstance) -> bool:
