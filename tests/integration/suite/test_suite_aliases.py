@@ -79,7 +79,7 @@ async def lose_main_endpoint(servers: NamedServers) -> None:
     former_address = servers.addresses["p"]
     servers.set_name("shop-primary", former_address)
     await servers.replicate_from("shop-primary")
-    async with Suite(servers.fleet, servers.directory, seeds=(P, R1, R2), settings=SETTINGS) as suite:
+    async with Suite(servers.fleet, servers.directory, nodes=1, seeds=(P, R1, R2), settings=SETTINGS) as suite:
         await await_protection(suite)
         before = await agreed(suite, P, p=ALIAS)
         await servers.place(p="10.9.0.21")
@@ -132,7 +132,8 @@ async def upgrade_under_alias(servers: NamedServers, checkout: str) -> None:
         await assert_nothing_happened(suite, servers)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_primary_recorded_under_an_alias_keeps_its_identity(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+@pytest.mark.mariadb
+async def test_primary_recorded_under_an_alias_keeps_its_identity(lab: Lab, tmp_path: Path) -> None:
+    """Only the identity of a MariaDB server is derived from an endpoint."""
     previous = await asyncio.to_thread(checkout_of, "v0.2.0")
-    await run_with_names(upgrade_under_alias, lab, tmp_path, flavor, str(previous))
+    await run_with_names(upgrade_under_alias, lab, tmp_path, Flavor.MARIADB, str(previous))

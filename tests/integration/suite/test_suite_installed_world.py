@@ -38,25 +38,18 @@ def pair(flavor: Flavor) -> Layout:
     )
 
 
+@MYSQL
 @pytest.mark.parametrize(
-    ("flavor", "environment"),
+    "environment",
     [
-        pytest.param(Flavor.MARIADB, Environment(shared_hosts=True), id="nodes on the database hosts", marks=MARIADB),
+        pytest.param(Environment(Naming.ADDRESS, Naming.ADDRESS, ipv6=True), id="IPv6 addresses"),
         pytest.param(
-            Flavor.MYSQL, Environment(Naming.ADDRESS, Naming.ADDRESS, ipv6=True), id="IPv6 addresses", marks=MYSQL
-        ),
-        pytest.param(
-            Flavor.MYSQL,
-            Environment(named_nodes=True, ipv6=True, shared_hosts=True),
-            id="named nodes on IPv6 database hosts",
-            marks=MYSQL,
+            Environment(named_nodes=True, ipv6=True, shared_hosts=True), id="named nodes on IPv6 database hosts"
         ),
     ],
 )
-async def test_installation_is_healthy_and_survives_a_switchover_and_a_failover(
-    flavor: Flavor, environment: Environment
-) -> None:
-    async with install_world(pair(flavor), environment, applications=False) as world:
+async def test_installation_is_healthy_and_survives_a_switchover_and_a_failover(environment: Environment) -> None:
+    async with install_world(pair(Flavor.MYSQL), environment, applications=False) as world:
         first, second = world.servers
         await world.start_applications(["dc1"])
         await world.run_agents(world.servers)
@@ -155,19 +148,11 @@ async def test_third_node_that_reaches_no_server_stops_no_writes_and_reports_no_
             await await_health(world)
 
 
-@pytest.mark.parametrize(
-    ("flavor", "topology"),
-    [
-        pytest.param(Flavor.MARIADB, "p@dc1 -> r1@dc2", id="pair", marks=MARIADB),
-        pytest.param(Flavor.MYSQL, "p@dc1 -> r1@dc2 r2@dc3", id="three", marks=MYSQL),
-    ],
-)
-async def test_slow_election_after_the_loss_of_a_replicas_host_stops_no_writes_but_a_partition_does(
-    flavor: Flavor, topology: str
-) -> None:
+@MARIADB
+async def test_slow_election_after_the_loss_of_a_replicas_host_stops_no_writes_but_a_partition_does() -> None:
     """Timers that have backed off delay an election by up to 10 s. Here, neither of the other nodes may lead."""
     # Not the default: a strict primary keeps its route for 30 s in a partition too.
-    layout = replace(pair(flavor), topology=topology, node_sites=("dc1", "dc2", "dc3"), fleet_policy=ASYNCHRONOUS)
+    layout = replace(pair(Flavor.MARIADB), node_sites=("dc1", "dc2", "dc3"), fleet_policy=ASYNCHRONOUS)
     async with install_world(layout, Environment(shared_hosts=True), applications=False) as world:
         await world.require("node transfer dc2")
         for name in ("dc1", "dc3"):

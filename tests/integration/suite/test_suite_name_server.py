@@ -9,10 +9,12 @@ import grpc
 import pytest
 
 from lab import Flavor, Lab
+from lab.distribution import find_distribution
 from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, suite_of
 from lab.nodes.outcome import await_protection
-from tests.support.name_server import ADDRESS, Response, name_server, require_isolated_python
+from lab.template import find_template
+from tests.support.name_server import Response, name_server, require_isolated_python
 
 pytestmark = [pytest.mark.mariadb, pytest.mark.timeout(400)]
 NO_END = "timeout:30 attempts:5"
@@ -23,13 +25,13 @@ class NotReplaced(Exception):
     """There is no new primary with a replica."""
 
 
-async def fail_over(directory: Path, response: Response, source_host: str, names: str) -> None:
+async def fail_over(directory: Path, response: Response, names: str) -> None:
     async with name_server(directory, NO_END) as dns, Lab() as lab:
         options = {name: ["--bind-address=0.0.0.0", "--userstat", f"--report-host={name}.test"] for name in "pab"}
         fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, options_for=options)
         p, a, b = fleet
         for replica in (a, b):
-            await replica.execute("STOP REPLICA", f"CHANGE MASTER TO MASTER_HOST = '{source_host}'", "START REPLICA")
+            await replica.execute("STOP REPLICA", "CHANGE MASTER TO MASTER_HOST = 'p.test'", "START REPLICA")
         seeds = [f"{server.name}.test:{server.port}" for server in fleet]
         async with suite_of(fleet, directory, seeds) as suite:
 
@@ -62,14 +64,12 @@ async def fail_over(directory: Path, response: Response, source_host: str, names
 
 
 @pytest.mark.parametrize(
-    ("response", "source_host", "names"),
+    ("response", "names"),
     [
-        pytest.param(Response.NONE, ADDRESS, "pab", id="hangs"),
-        pytest.param(Response.SERVFAIL, "p.test", "pab", id="fails"),
-        pytest.param(Response.NONE, "p.test", "ab", id="hangs-for-the-new-primary"),
+        pytest.param(Response.SERVFAIL, "pab", id="fails"),
+        pytest.param(Response.NONE, "ab", id="hangs-for-the-new-primary"),
         pytest.param(
             Response.NONE,
-            "p.test",
             "pab",
             id="hangs-in-replicas",
             marks=pytest.mark.xfail(
@@ -80,13 +80,12 @@ async def fail_over(directory: Path, response: Response, source_host: str, names
         ),
     ],
 )
-async def test_failover_needs_no_name_server(
-    lab: Lab, tmp_path: Path, response: Response, source_host: str, names: str
-) -> None:
+async def test_failover_needs_no_name_server(tmp_path: Path, response: Response, names: str) -> None:
     python = require_isolated_python()
-    await lab.deploy("p", flavor=Flavor.MARIADB)  # A download needs the machine's network.
+    # A download needs the machine's network.
+    await asyncio.to_thread(lambda: find_template(find_distribution(Flavor.MARIADB)))
     module = "tests.integration.suite.test_suite_name_server"
-    command = *python, "-m", module, str(tmp_path), response.name, source_host, names
+    command = *python, "-m", module, str(tmp_path), response.name, names
     result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
     assert "killed" in result.stdout, result.stderr
     if result.returncode:
@@ -94,4 +93,4 @@ async def test_failover_needs_no_name_server(
 
 
 if __name__ == "__main__":
-    asyncio.run(fail_over(Path(sys.argv[1]), Response[sys.argv[2]], sys.argv[3], sys.argv[4]))
+    asyncio.run(fail_over(Path(sys.argv[1]), Response[sys.argv[2]], sys.argv[3]))

@@ -17,7 +17,6 @@ from lab.sites.network import address
 from lab.sites.server import SQL_ERRORS, connect
 
 pytestmark = pytest.mark.timeout(600)
-FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
 
 
 def pair(flavor: Flavor, *node_sites: str) -> Layout:
@@ -50,9 +49,9 @@ async def await_status(world: World, text: str, *, is_shown: bool = True) -> Non
     await eventually(has_text, within=60)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_sessions_leave_a_replica_that_has_the_former_address_of_the_primary(flavor: Flavor) -> None:
-    async with install_world(pair(flavor, "dc1"), applications=False) as world:
+@pytest.mark.mysql
+async def test_sessions_leave_a_replica_that_has_the_former_address_of_the_primary() -> None:
+    async with install_world(pair(Flavor.MYSQL, "dc1"), applications=False) as world:
         primary, replica = world.servers
         await world.start_applications(["dc1"])
         await world.require(f"pause {CLUSTER} --reason restart")

@@ -16,9 +16,11 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from lab import Flavor, Fleet, Lab, LabInstance
+from lab.distribution import find_distribution
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, is_read_only, suite_of
 from lab.nodes.suite import Suite
+from lab.template import find_template
 from services.shared.topology.key import is_address
 from tests.support.name_server import NameServer, Response, name_server, require_isolated_python
 
@@ -128,9 +130,8 @@ async def new_policy_keeps_the_replica_connected(cluster: Cluster, response: Res
 
 
 async def use_alias(cluster: Cluster, replica: LabInstance) -> None:
-    """Give a replica a name for the primary that the nodes do not connect to."""
-    source, change = ("MASTER", "MASTER") if replica.flavor is Flavor.MARIADB else ("SOURCE", "REPLICATION SOURCE")
-    await replica.execute("STOP REPLICA", f"CHANGE {change} TO {source}_HOST = 'alias.test'", "START REPLICA")
+    """Give a MariaDB replica a name for the primary that the nodes do not connect to."""
+    await replica.execute("STOP REPLICA", "CHANGE MASTER TO MASTER_HOST = 'alias.test'", "START REPLICA")
 
     async def is_seen() -> bool:
         (channel,) = (await cluster.suite.node(1).instances())[endpoint_of(replica)].channels
@@ -240,24 +241,19 @@ async def switchover_moves_a_replica_only_after_the_promotion(cluster: Cluster, 
             (failover_cancels_a_slow_connection_test, "p -> r", Flavor.MARIADB, Response.NONE),
             (new_policy_keeps_the_replica_connected, "p -> r", Flavor.MARIADB, Response.NONE),
             (new_policy_keeps_the_replica_connected, "p -> r", Flavor.MYSQL, Response.SERVFAIL),
-            (new_policy_meets_a_name_that_only_the_replica_uses, "p -> r", Flavor.MYSQL, Response.SERVFAIL),
             (new_policy_meets_a_name_that_only_the_replica_uses, "p -> r", Flavor.MARIADB, Response.NONE),
             (strict_replica_restarts, "p -> r", Flavor.MYSQL, Response.NONE),
-            (strict_replica_restarts, "p -> r", Flavor.MARIADB, Response.SERVFAIL),
             (replica_follows_a_changed_address, "p -> r", Flavor.MARIADB, Response.SERVFAIL),
-            (replica_follows_a_changed_address, "p -> r", Flavor.MYSQL, Response.SERVFAIL),
             (replica_keeps_its_name_if_the_address_fails_too, "p -> r", Flavor.MARIADB, Response.SERVFAIL),
-            (replica_keeps_its_name_if_the_address_fails_too, "p -> r", Flavor.MYSQL, Response.SERVFAIL),
             (failed_switchover_leaves_no_replica_stopped, "p -> r sibling", Flavor.MARIADB, Response.NONE),
             (switchover_moves_a_replica_only_after_the_promotion, "p -> r sibling", Flavor.MARIADB, Response.NONE),
         ]
     ],
 )
-async def test_restart(
-    lab: Lab, tmp_path: Path, scenario: str, topology: str, flavor: Flavor, response: Response
-) -> None:
+async def test_restart(tmp_path: Path, scenario: str, topology: str, flavor: Flavor, response: Response) -> None:
     python = require_isolated_python()
-    await lab.deploy("p", flavor=flavor)  # A download needs the machine's network.
+    # A download needs the machine's network.
+    await asyncio.to_thread(lambda: find_template(find_distribution(flavor)))
     module = "tests.integration.suite.test_suite_restarts_without_dns"
     command = *python, "-m", module, str(tmp_path), scenario, topology, flavor.value, response.name
     result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)

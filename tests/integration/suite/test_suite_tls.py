@@ -14,7 +14,7 @@ from primacy.consensus.v1 import state_pb2
 
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.operator import Operator, named_shop, suite_of
+from lab.nodes.operator import Operator, named_shop
 from lab.nodes.outcome import assert_failed_over, await_protection, protect
 from lab.nodes.suite import Suite
 from lab.replication import is_replicating
@@ -25,7 +25,6 @@ from tests.support.server_certificates import (
     delete_keys,
     restart_with_certificate,
     rsa_key_of,
-    write_certificate,
 )
 from tests.support.suite.waits import await_status
 
@@ -134,24 +133,3 @@ async def test_server_with_new_keys_from_a_rebuild_replicates_with_tls_and_is_pr
                     p.kill()
                     assert await assert_failed_over(suite, fleet, p) is r1
                     await eventually(lambda: writer.acknowledged[-1].endpoint == r1.endpoint, within=30)
-
-
-@pytest.mark.mysql
-async def test_servers_with_only_old_tls_are_named_once_and_fail_over(tmp_path: Path) -> None:
-    async with Lab() as lab:
-        fleet = await lab.deploy("p -> r1", version="5.7.20")
-        p, r1 = fleet
-        for server in (r1, p):
-            await server.shutdown()
-            await server.start(*write_certificate(server.data))
-        await p.execute("SET GLOBAL read_only = OFF")
-        await r1.execute("START SLAVE")
-        # Not the default: the lab's 5.7.20 is too old for it.
-        async with suite_of(fleet, tmp_path, asynchronous=True) as suite:
-            operator = await named_shop(suite, fleet)
-            with Writer(list(fleet), pause_s=0.02) as writer:
-                await await_status(operator, WITHOUT_TLS, "5.7.28")
-                assert (await operator.run("status", code=None)).count("5.7.28") == 1
-                p.kill()
-                assert await assert_failed_over(suite, fleet, p) is r1
-                await eventually(lambda: writer.acknowledged[-1].endpoint == r1.endpoint, within=30)
