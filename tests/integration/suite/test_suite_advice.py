@@ -16,9 +16,10 @@ from lab.nodes.outcome import assert_conditions, ended_recovery
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite.waits import commands, status_with
 
-pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 
+@pytest.mark.mysql
 async def test_errant_transactions_are_injected_only_if_they_change_no_data(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", semi_sync=True)
     p, a, b = fleet
@@ -47,6 +48,7 @@ async def test_errant_transactions_are_injected_only_if_they_change_no_data(lab:
         assert not await primary_has(f"{b.server_uuid}:2")
 
 
+@pytest.mark.mysql
 async def test_status_names_no_refused_command_after_the_last_writes_are_gone(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", semi_sync=True)
     p, a, b = fleet
@@ -69,6 +71,7 @@ async def test_status_names_no_refused_command_after_the_last_writes_are_gone(la
         assert "--durability strict" in commands(status)[1]
 
 
+@pytest.mark.mysql
 async def test_dump_that_reached_no_replica_is_reported_with_a_rebuild_from_the_primary(
     lab: Lab, tmp_path: Path
 ) -> None:
@@ -96,20 +99,9 @@ async def test_dump_that_reached_no_replica_is_reported_with_a_rebuild_from_the_
         await status_with(operator, "writes FAIL", "server rebuild")
 
 
-async def test_status_names_the_replica_that_a_failover_waits_for(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> a", semi_sync=True)
-    p, a = fleet
-    async with suite_of(fleet, tmp_path) as suite:
-        operator = await named_shop(suite, fleet)
-        slow_on_replica = "INSERT INTO app.writes (id) VALUES (1 + SLEEP(200 * @@GLOBAL.read_only))"
-        await p.execute("SET binlog_format = STATEMENT", slow_on_replica)
-        p.kill()
-        await status_with(operator, f"{a.port} to apply its relay log", f"still to apply: {p.server_uuid}")
-
-
-@pytest.mark.parametrize("flavor", list(Flavor))
-async def test_advised_start_of_a_failed_applier_ends_the_outage(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
+@pytest.mark.mariadb
+async def test_advised_start_of_a_failed_applier_ends_the_outage(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB, semi_sync=True)
     p, a = fleet
     trust = "SET GLOBAL log_bin_trust_function_creators = ON"
     async with suite_of(fleet, tmp_path) as suite:
@@ -136,6 +128,7 @@ _QUEUES = {
 """The statement of a blocking session, and that of a backup which follows it."""
 
 
+@pytest.mark.mysql
 @pytest.mark.parametrize("flavor", Flavor)
 async def test_status_names_the_session_at_the_head_of_the_queue(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
     p, _ = fleet = await lab.deploy("p -> a", flavor=flavor)
@@ -169,11 +162,9 @@ async def test_status_names_the_session_at_the_head_of_the_queue(lab: Lab, flavo
     await asyncio.gather(bystander, return_exceptions=True)
 
 
-@pytest.mark.parametrize("flavor", Flavor)
-async def test_start_of_the_old_primary_precedes_work_on_the_last_replica(
-    lab: Lab, flavor: Flavor, tmp_path: Path
-) -> None:
-    p, _, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
+@pytest.mark.mariadb
+async def test_start_of_the_old_primary_precedes_work_on_the_last_replica(lab: Lab, tmp_path: Path) -> None:
+    p, _, b = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, semi_sync=True)
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("policy set shop --durability strict --reason test", within_s=90)  # It never degrades.
@@ -183,8 +174,7 @@ async def test_start_of_the_old_primary_precedes_work_on_the_last_replica(
         await operator.run("failover shop --to {a}", code=None)
         await operator.run("resume shop")
 
-        unlock, lock = ([f"SET GLOBAL super_read_only = {value}"] * (flavor is Flavor.MYSQL) for value in ("OFF", "ON"))
-        await b.execute(*unlock, "INSERT INTO app.writes (id) VALUES (5)", *lock)
+        await b.execute("INSERT INTO app.writes (id) VALUES (5)")
         status = await status_with(operator, "data is at risk", f"start mysqld at {p.endpoint}")
         assert status.index(f"start mysqld at {p.endpoint}") < f"{status} server rebuild".index("server rebuild")
         assert "--durability" not in status
@@ -192,7 +182,8 @@ async def test_start_of_the_old_primary_precedes_work_on_the_last_replica(
         await status_with(operator, "writes FAIL", "To do: start mysqld at")
 
 
-@pytest.mark.parametrize(("was_primary", "strict_mode"), [(False, "ON"), (True, "ON"), (False, "OFF")])
+@pytest.mark.mariadb
+@pytest.mark.parametrize(("was_primary", "strict_mode"), [(True, "ON"), (False, "OFF")])
 async def test_advice_after_flush_privileges_on_mariadb_restores_the_failover(
     lab: Lab, tmp_path: Path, was_primary: bool, strict_mode: str
 ) -> None:

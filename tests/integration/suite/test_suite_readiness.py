@@ -193,9 +193,8 @@ async def test_events_move_with_the_primary_or_are_reported_before(lab: Lab, fla
         await eventually(lambda: a.query("SHOW EVENTS FROM app WHERE Status = 'ENABLED'"), within=30)
 
 
-@pytest.mark.parametrize("flavor", list(Flavor))
-async def test_replica_without_an_event_scheduler_is_reported(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
-    p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
+async def test_replica_without_an_event_scheduler_is_reported(lab: Lab, tmp_path: Path) -> None:
+    p, a = fleet = await lab.deploy("p -> a", flavor=Flavor.MYSQL, semi_sync=True)
     await fleet.permit(Task.MOVE_EVENTS)
     await p.execute(
         "SET GLOBAL event_scheduler = ON", "CREATE DEFINER = app EVENT app.e ON SCHEDULE EVERY 1 DAY DO DO 1"

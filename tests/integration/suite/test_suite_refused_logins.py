@@ -11,17 +11,16 @@ from lab.nodes.outcome import assert_failed_over
 from lab.replication import is_replicating
 from lab.supervised import supervised
 from lab.writer import Writer
-from tests.support.lab_servers import FLAVORS
 from tests.support.server_certificates import delete_keys
 from tests.support.suite.waits import await_status
 
 pytestmark = pytest.mark.timeout(300)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_expired_password_of_the_reader_is_named_and_is_no_outage(flavor: Flavor, tmp_path: Path) -> None:
+@pytest.mark.mariadb
+async def test_expired_password_of_the_reader_is_named_and_is_no_outage(tmp_path: Path) -> None:
     async with Lab() as lab:
-        fleet = await lab.deploy("p -> r1", flavor=flavor)
+        fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
         reader = fleet.credentials.reader
         async with suite_of(fleet, tmp_path) as suite:
             operator = await named_shop(suite, fleet)

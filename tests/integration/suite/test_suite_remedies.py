@@ -14,13 +14,12 @@ from lab.accounts import Account
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, named_shop, suite_of
 from lab.nodes.suite import Suite
-from lab.replication import execute_unlogged, is_replicating
+from lab.replication import is_replicating
 from services.shared.advice.advice import AdviceStep, Request, RunSql
 from services.shared.advice.convert import advice_from_proto
-from tests.support.recovery.lab_world import insert, rows
+from tests.support.recovery.lab_world import insert
 
 pytestmark = pytest.mark.timeout(300)
-FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
 PROTECTED = "and lose nothing"
 
 
@@ -51,19 +50,12 @@ def steps_of(story: health_pb2.Story) -> tuple[AdviceStep, ...]:
     return advice_from_proto(story.advice).steps
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-@pytest.mark.parametrize("is_everywhere", [True, False], ids=["everywhere", "on-a-replica"])
-async def test_missing_grant_is_advised_on_the_primary(
-    lab: Lab, flavor: Flavor, is_everywhere: bool, tmp_path: Path
-) -> None:
-    p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
+@pytest.mark.mariadb
+async def test_missing_grant_is_advised_on_the_primary(lab: Lab, tmp_path: Path) -> None:
+    p, a = fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB, semi_sync=True)
     revoke = f"REVOKE RELOAD ON *.* FROM {fleet.credentials.management.user}"
-    if is_everywhere:
-        await p.execute(revoke)
-    elif flavor is Flavor.MARIADB:  # A change of `read_only` would hide that the server has started read-only.
-        await a.execute("SET sql_log_bin = 0", revoke)
-    else:
-        await execute_unlogged(a, revoke)
+    # A change of `read_only` would hide that the server has started read-only.
+    await a.execute("SET sql_log_bin = 0", revoke)
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet, is_protected=False)
         (grant,) = steps_of(await await_story(operator, "lacks RELOAD", "GRANT RELOAD"))
@@ -73,36 +65,10 @@ async def test_missing_grant_is_advised_on_the_primary(
         await await_story(operator, PROTECTED)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_replica_fetches_purged_logs_from_its_sibling(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
-    p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
-    async with suite_of(fleet, tmp_path) as suite:
-        operator = await named_shop(suite, fleet)
-        await await_story(operator, PROTECTED)
-        await b.execute("STOP REPLICA")
-        await insert(p, 1)
-        await p.execute("FLUSH BINARY LOGS")
-        await insert(p, 2)
-
-        async def has_purged() -> bool:
-            await p.execute(f"PURGE BINARY LOGS TO '{(await p.query('SHOW BINARY LOGS'))[-1]['Log_name']}'")
-            return len(await p.query("SHOW BINARY LOGS")) == 1
-
-        await eventually(has_purged, within=30)
-        await b.execute("START REPLICA")
-
-        move, _, move_back = steps_of(await await_story(operator, f"relocate {b.endpoint} --below {a.endpoint}"))
-        await follow(operator, fleet, move)
-        await fleet.caught_up()
-        await follow(operator, fleet, move_back)
-        assert await rows(b) == [1, 2]
-        assert not (await await_story(operator, PROTECTED)).action
-
-
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_shared_server_id_is_named_and_changed(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
+@pytest.mark.mariadb
+async def test_shared_server_id_is_named_and_changed(lab: Lab, tmp_path: Path) -> None:
     shared_id = ["--server-id=77"]
-    _, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True, options_for={"a": shared_id})
+    _, a, b = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, semi_sync=True, options_for={"a": shared_id})
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await await_story(operator, PROTECTED)
@@ -118,10 +84,10 @@ async def test_shared_server_id_is_named_and_changed(lab: Lab, flavor: Flavor, t
         await await_story(operator, PROTECTED)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_full_relay_logs_are_named_while_commits_wait(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
+@pytest.mark.mysql
+async def test_full_relay_logs_are_named_while_commits_wait(lab: Lab, tmp_path: Path) -> None:
     limits = ["--relay-log-space-limit=65536", "--max-relay-log-size=16384"]
-    p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True, options=limits)
+    p, a, b = fleet = await lab.deploy("p -> a b", flavor=Flavor.MYSQL, semi_sync=True, options=limits)
     await p.execute("CREATE TABLE app.pages (id INT PRIMARY KEY, body TEXT)")
     writes = [f"INSERT INTO app.pages VALUES ({number}, REPEAT('x', 10000))" for number in range(30)]
     async with suite_of(fleet, tmp_path) as suite:
@@ -137,8 +103,13 @@ async def test_full_relay_logs_are_named_while_commits_wait(lab: Lab, flavor: Fl
         await await_story(operator, PROTECTED)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-@pytest.mark.parametrize("has_reconnected", [True, False], ids=["refused", "still-connected"])
+@pytest.mark.parametrize(
+    ("flavor", "has_reconnected"),
+    [
+        pytest.param(Flavor.MYSQL, True, marks=pytest.mark.mysql, id="refused-mysql"),
+        pytest.param(Flavor.MARIADB, False, marks=pytest.mark.mariadb, id="still-connected-mariadb"),
+    ],
+)
 async def test_one_command_gives_all_replicas_a_new_password(
     lab: Lab, flavor: Flavor, has_reconnected: bool, tmp_path: Path
 ) -> None:

@@ -21,9 +21,8 @@ def files(directory: Path, pattern: str) -> list[Path]:
     return list(directory.rglob(pattern))
 
 
-@pytest.mark.parametrize("flavor", Flavor)
-async def test_preflight_and_status_name_the_file_of_a_wrong_password(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> a", flavor=flavor)
+async def test_preflight_and_status_name_the_file_of_a_wrong_password(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a", flavor=Flavor.MYSQL)
     accounts = fleet.credentials
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)

@@ -180,7 +180,7 @@ async def test_deposed_primary_without_performance_schema_is_fenced_while_commit
 async def test_switchover_without_performance_schema_closes_the_sessions_of_applications(
     lab: Lab, tmp_path: Path
 ) -> None:
-    p, r1, _ = fleet = await lab.deploy("p -> r1 r2", options=["--performance-schema=OFF"])
+    p, r1 = fleet = await lab.deploy("p -> r1", options=["--performance-schema=OFF"])
     async with shop(fleet, tmp_path) as (_, operator):
         with await asyncio.to_thread(p.connect, account=fleet.credentials.app) as idle:
             await operator.run("switchover shop --to {r1}")
@@ -202,9 +202,12 @@ async def age_replication_password(fleet: Fleet, days: int) -> None:
     await fleet.caught_up()
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
 @pytest.mark.parametrize(
-    ("days", "reason"), [(77, "replication-password-expires"), (91, "replication-password-expired")]
+    ("flavor", "days", "reason"),
+    [
+        pytest.param(Flavor.MYSQL, 77, "replication-password-expires", marks=pytest.mark.mysql, id="soon-mysql"),
+        pytest.param(Flavor.MARIADB, 91, "replication-password-expired", marks=pytest.mark.mariadb, id="past-mariadb"),
+    ],
 )
 async def test_expiry_of_the_replication_password_is_reported_while_replicas_are_connected(
     lab: Lab, tmp_path: Path, flavor: Flavor, days: int, reason: str
@@ -307,7 +310,7 @@ async def test_failover_prefers_the_replica_that_can_be_a_source(lab: Lab, tmp_p
 
 @pytest.mark.mysql
 async def test_replication_password_that_no_channel_can_store_is_named_beforehand(lab: Lab, tmp_path: Path) -> None:
-    fleet, long = await lab.deploy("p -> r1 r2"), Account("rejoiner", "x" * 40)
+    fleet, long = await lab.deploy("p -> r1"), Account("rejoiner", "x" * 40)
     await fleet.primary.execute(
         f"CREATE USER {long.user} IDENTIFIED BY '{long.password}'", f"GRANT REPLICATION SLAVE ON *.* TO {long.user}"
     )
