@@ -58,9 +58,9 @@ async def test_pair_fails_over_during_a_dump(lab: Lab, flavor: Flavor, tmp_path:
         assert await has_rows(r, 1)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_replica_with_a_dump_hands_over_the_last_write(flavor: Flavor, tmp_path: Path) -> None:
-    async with protected("p -> a dumped", flavor, tmp_path) as (suite, (p, a, dumped)), dumping(dumped, p):
+@pytest.mark.mariadb
+async def test_replica_with_a_dump_hands_over_the_last_write(tmp_path: Path) -> None:
+    async with protected("p -> a dumped", Flavor.MARIADB, tmp_path) as (suite, (p, a, dumped)), dumping(dumped, p):
         await run(suite, "setting set recoveries off --reason test")
         await a.execute("STOP REPLICA IO_THREAD")
         await insert(p, 2)

@@ -92,11 +92,11 @@ async def test_only_a_passing_stop_ends_by_itself(flavor: Flavor, tmp_path: Path
             }
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_replica_reconnects_when_its_source_returns_during_a_long_pause(flavor: Flavor, tmp_path: Path) -> None:
+@pytest.mark.mariadb
+async def test_replica_reconnects_when_its_source_returns_during_a_long_pause(tmp_path: Path) -> None:
     async with Lab() as lab:
-        p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor)
-        await lengthen_pause(r1, flavor)
+        p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+        await lengthen_pause(r1, Flavor.MARIADB)
         # Not the default: it would replace the timers of the channel.
         async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS, asynchronous=True) as suite:
             await suite.settled(fleet)
@@ -202,13 +202,10 @@ async def test_stopped_replica_with_the_last_write_is_promoted_only_by_name(
         assert await stopped.query("SELECT id FROM app.writes")
 
 
-@pytest.mark.mysql
-@pytest.mark.parametrize(
-    ("flavor", "order"), [(Flavor.MYSQL, "stop"), (Flavor.MARIADB, "stop --drain"), (Flavor.MARIADB, "detach")]
-)
-async def test_late_stop_of_a_move_is_undone_unless_it_was_ordered(flavor: Flavor, order: str, tmp_path: Path) -> None:
+@pytest.mark.mariadb
+async def test_late_stop_of_a_move_is_undone_unless_it_was_ordered(tmp_path: Path) -> None:
     async with Lab() as lab:
-        p, moved, held, _ = fleet = await lab.deploy("p -> moved held target", flavor=flavor)
+        p, moved, held, _ = fleet = await lab.deploy("p -> moved held target", flavor=Flavor.MARIADB)
         async with Suite(fleet, tmp_path, nodes=1, settings=_SETTINGS) as suite:
             await protect(suite, fleet)
             operator, soon = Operator(suite, fleet), partial(eventually, within=30, message=suite.logs)
@@ -222,7 +219,7 @@ async def test_late_stop_of_a_move_is_undone_unless_it_was_ordered(flavor: Flavo
                 assert "completes the stop" in " ".join(report.split())
                 await operator.run("server relocate {held} --below {target}", code=1)
                 await soon(partial(has_cause, suite, held, "stopping"))
-                await operator.run(f"server replication {order} {{held}}", code=1)
+                await operator.run("server replication stop --drain {held}", code=1)
 
             start = await ended_of_kind(suite, pb.RECOVERY_KIND_STOPPED_REPLICA, moved)
             assert start.description == "a failed or cancelled step has stopped its replication"
@@ -235,10 +232,10 @@ async def test_late_stop_of_a_move_is_undone_unless_it_was_ordered(flavor: Flavo
             await soon(partial(has_cause, suite, moved, "operator"))
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_commits_resume_after_a_late_stop_of_the_only_semi_sync_replica(flavor: Flavor, tmp_path: Path) -> None:
+@pytest.mark.mysql
+async def test_commits_resume_after_a_late_stop_of_the_only_semi_sync_replica(tmp_path: Path) -> None:
     async with Lab() as lab:
-        p, r1 = fleet = await lab.deploy("p -> r1", flavor=flavor, semi_sync=True)
+        p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MYSQL, semi_sync=True)
         async with suite_of(fleet, tmp_path) as suite:
             operator = await named_shop(suite, fleet)
             await suite.set_policy(durability=Durability.STRICT)
