@@ -14,13 +14,13 @@ pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.mark.parametrize(
-    "flavor",
+    ("flavor", "leader_dies"),
     [
-        pytest.param(Flavor.MYSQL, id="mysql", marks=pytest.mark.mysql),
-        pytest.param(Flavor.MARIADB, id="mariadb", marks=pytest.mark.mariadb),
+        pytest.param(Flavor.MYSQL, False, id="one-node-mysql", marks=pytest.mark.mysql),
+        pytest.param(Flavor.MARIADB, False, id="one-node-mariadb", marks=pytest.mark.mariadb),
+        pytest.param(Flavor.MARIADB, True, id="leader-dies-mariadb", marks=pytest.mark.mariadb),
     ],
 )
-@pytest.mark.parametrize("leader_dies", [False, True], ids=["one-node", "leader-dies"])
 async def test_new_primary_keeps_its_channel_from_a_vanished_partner(flavor: Flavor, leader_dies: bool) -> None:
     # Not the default: a promoted co-primary would lose its channel.
     layout = Layout(

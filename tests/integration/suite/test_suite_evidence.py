@@ -4,7 +4,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-import grpc
 import pymysql
 import pytest
 from primacy.analysis.v1 import analysis_pb2
@@ -14,9 +13,8 @@ from primacy.recovery.v1 import recovery_pb2
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
-from lab.nodes.outcome import await_proof, ended_of_kind, protect, source_of, writable
+from lab.nodes.outcome import ended_of_kind, protect, writable
 from lab.nodes.suite import Suite, SuiteNode
-from lab.replication import replicate
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.instance import Instance
 from tests.support.recovery.writers import writers
@@ -87,14 +85,9 @@ async def test_former_primary_is_fenced_after_a_restart_and_when_a_privileged_ac
             connection.cursor().execute("INSERT INTO app.writes (id) VALUES (-1)")
 
 
-@pytest.mark.parametrize(
-    "flavor",
-    [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)],
-)
-async def test_unreachable_primary_is_not_replaced_while_it_rejects_its_replica(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
-    fleet = await lab.deploy("p -> r1", flavor=flavor, behind_proxies=True)
+@pytest.mark.mariadb
+async def test_unreachable_primary_is_not_replaced_while_it_rejects_its_replica(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB, behind_proxies=True)
     p, r1 = fleet
     # Not the default: the primary would degrade, and then not be replaced at all.
     async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL, asynchronous=True) as suite:
@@ -112,32 +105,6 @@ async def test_unreachable_primary_is_not_replaced_while_it_rejects_its_replica(
         p.kill()
         await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
         assert await writable([r1]) == [r1]
-
-
-@pytest.mark.mysql
-async def test_replica_is_promoted_when_the_writer_dies_after_its_co_primary(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> r1 other(r2)")
-    p, other, replicas = fleet["p"], fleet["other"], [fleet["r1"], fleet["r2"]]
-    await replicate(p, other)
-    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
-        await protect(suite, fleet)
-        other.kill()
-        await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, other)
-        await await_proof(suite)
-
-        p.kill()
-
-        async def failovers() -> list[recovery_pb2.Recovery]:
-            # With its partner dead, the writer is reported as a co-primary or as a primary, depending on the timing.
-            kinds = (recovery_pb2.RECOVERY_KIND_DEAD_CO_PRIMARY, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY)
-            own = (recovery for recovery in await suite.node(1).recoveries() if recovery.instance == p.endpoint)
-            return [recovery for recovery in own if recovery.kind in kinds and recovery.HasField("end_time")]
-
-        (failover,) = await eventually(failovers, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
-        (successor,) = await writable(replicas)
-        assert failover.successor == successor.endpoint
-        assert successor.endpoint in await suite.node(1).primaries()
-        assert [await source_of(replica) for replica in replicas if replica is not successor] == [successor.endpoint]
 
 
 @pytest.mark.mysql

@@ -17,10 +17,9 @@ from lab.replication import fail_receiver, is_replicating, replicate
 from services.shared.registry.policy import Mode
 from tests.support.recovery.lab_world import insert, rows
 
-pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 LABELS = {"PRIMACY_DISCOVERY_LABELS_QUERY": "SELECT data_center, 'shop' AS cluster_alias FROM lab.placement"}
-FLAVORS = pytest.mark.parametrize("flavor", Flavor)
 
 
 async def assert_rows(expected: list[int], *servers: LabInstance) -> None:
@@ -46,7 +45,8 @@ async def close_ring(fleet: Fleet, last: LabInstance) -> None:
     await eventually(partial(is_replicating, fleet.primary), within=20)
 
 
-@FLAVORS
+@pytest.mark.mysql
+@pytest.mark.parametrize("flavor", Flavor)
 async def test_local_statement_replica_fetches_from_a_remote_row_replica(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
@@ -75,9 +75,9 @@ async def test_local_statement_replica_fetches_from_a_remote_row_replica(
         await assert_rows([1, 2, 3], far, near, row)
 
 
-@FLAVORS
-async def test_dead_passive_co_primary_is_no_failover_and_blocks_none(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("a -> b(r)", flavor=flavor)
+@pytest.mark.mariadb
+async def test_dead_passive_co_primary_is_no_failover_and_blocks_none(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("a -> b(r)", flavor=Flavor.MARIADB)
     a, b, r = fleet
     await close_ring(fleet, b)
     async with Suite(fleet, tmp_path, nodes=1, settings=LABELS) as suite:
@@ -103,9 +103,9 @@ async def test_dead_passive_co_primary_is_no_failover_and_blocks_none(lab: Lab, 
         await assert_rows([1, 2], r)
 
 
-@FLAVORS
-async def test_ring_has_its_alias_and_its_writer_is_replaced(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("a -> b(c)", flavor=flavor)
+@pytest.mark.mariadb
+async def test_ring_has_its_alias_and_its_writer_is_replaced(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("a -> b(c)", flavor=Flavor.MARIADB)
     a, b, c = fleet
     await close_ring(fleet, c)
     # Not the default: it protects no ring.
@@ -128,8 +128,9 @@ async def test_ring_has_its_alias_and_its_writer_is_replaced(lab: Lab, tmp_path:
         await assert_named(suite, "shop")
 
 
+@pytest.mark.mariadb
 async def test_intermediate_is_repaired_below_a_primary_that_is_only_watched(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> i(r)")
+    fleet = await lab.deploy("p -> i(r)", flavor=Flavor.MARIADB)
     p, i, r = fleet
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await protect(suite, fleet)

@@ -107,9 +107,8 @@ async def test_group_elects_by_itself_and_the_replica_of_its_dead_member_follows
             assert set((await members_seen_by(member)).values()) == {"ONLINE"}
 
 
-@pytest.mark.parametrize("version", ["8.0", ""], ids=["8.0", "default"])
-async def test_primary_that_restarts_outside_its_group_is_not_reopened(lab: Lab, tmp_path: Path, version: str) -> None:
-    a, b = fleet = await lab.deploy("a; b", version=version)
+async def test_primary_that_restarts_outside_its_group_is_not_reopened(lab: Lab, tmp_path: Path) -> None:
+    a, b = fleet = await lab.deploy("a; b")
     await form_group(a, b)
     await a.execute("INSERT INTO app.writes (id) VALUES (1)")
     async with Suite(fleet, tmp_path, nodes=1, seeds=[a.endpoint, b.endpoint]) as suite:

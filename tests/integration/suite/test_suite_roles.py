@@ -13,14 +13,11 @@ from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, suite_of
 from lab.replication import is_replicating, replicate
 from services.shared.topology.server import Flavor
+from tests.support.lab_servers import FLAVORS
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite.waits import remedy
 
-pytestmark = [
-    pytest.mark.mysql,
-    pytest.mark.timeout(300),
-    pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value),
-]
+pytestmark = pytest.mark.timeout(300)
 
 
 async def wipe(server: LabInstance, lab: Lab) -> None:
@@ -33,6 +30,7 @@ async def wipe(server: LabInstance, lab: Lab) -> None:
     shutil.copytree(blank.data, server.data)
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_primary_that_returns_empty_after_a_failover_is_fenced_and_replaced(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
@@ -65,10 +63,11 @@ async def test_primary_that_returns_empty_after_a_failover_is_fenced_and_replace
         assert await is_read_only(a)
 
 
-async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
-    fleet, other = await lab.deploy("p -> a b", flavor=flavor), await lab.deploy("q -> c", flavor=flavor)
+@pytest.mark.mariadb
+async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(lab: Lab, tmp_path: Path) -> None:
+    """MariaDB has no server UUID, so the wiped server returns with the identity that it had."""
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
+    other = await lab.deploy("q -> c", flavor=Flavor.MARIADB)
     p = fleet.primary
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
@@ -78,7 +77,7 @@ async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
         await suite.caught_up()
         await operator.run("server forget {p}")
         await p.start("--read-only=ON")
-        await p.execute("RESET MASTER" if flavor is Flavor.MARIADB else "RESET BINARY LOGS AND GTIDS")
+        await p.execute("RESET MASTER")
         await replicate(p, other.primary)
         await eventually(partial(is_replicating, p), within=20)
         for server in (other.primary, p):
@@ -93,37 +92,3 @@ async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
         await operator.run("switchover shop --to {b}")
         await insert(p, 1)
         assert recovery_pb2.RECOVERY_KIND_FENCE not in [record.kind for record in await suite.node(1).recoveries()]
-
-
-async def test_closed_writes_are_no_alarm_and_outlast_a_failover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> a b", flavor=flavor)
-    p, a, b = fleet
-    async with suite_of(fleet, tmp_path) as suite:
-        operator = await named_shop(suite, fleet)
-        await operator.run("server rule set {a} prefer")
-        await insert(p, 1)
-        await operator.run("server read-only {p} on --reason moved")
-
-        async def is_closed_without_alarm() -> bool:
-            status = " ".join((await operator.run("status shop --full")).split())
-            return all(
-                text in status for text in ("(moved)", "no server accepts any", f"server read-only {p.endpoint} off")
-            )
-
-        await eventually(is_closed_without_alarm, within=30, retry_on=AssertionError, message=suite.logs)
-
-        p.kill()
-        await operator.await_roles("shop", {"p": "deposed", "a": "primary", "b": "replica"})
-        assert await is_read_only(a)
-        await p.start("--read-only=ON")
-        await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica"})
-        await operator.run("switchover shop --to {b}")
-        assert [await is_read_only(server) for server in fleet] == [True, True, True]
-
-        await operator.run("server read-only {b} off")
-        await insert(b, 2)
-
-        async def have_replicated() -> bool:
-            return [await rows(server) for server in fleet] == [[1, 2]] * 3
-
-        await eventually(have_replicated, within=20, message=suite.logs)

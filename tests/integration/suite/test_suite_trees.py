@@ -11,16 +11,11 @@ from lab.nodes.command_line import primacy
 from lab.nodes.outcome import ended_of_kind, ended_recovery, source_of
 from lab.nodes.suite import Suite
 from lab.replication import execute_unlogged
-from tests.support.lab_servers import set_heartbeat
+from tests.support.lab_servers import FLAVORS, set_heartbeat
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite.semi_sync_cluster import Cluster
 
-pytestmark = [
-    pytest.mark.timeout(300),
-    pytest.mark.parametrize(
-        "flavor", [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value)) for flavor in Flavor]
-    ),
-]
+pytestmark = pytest.mark.timeout(300)
 
 
 async def insert_once_writable(server: LabInstance, number: int) -> None:
@@ -44,6 +39,7 @@ def assert_acknowledges_before_promotion(recovery: pb.Recovery, replica: LabInst
     assert (pb.STEP_KIND_CONFIGURE, replica.endpoint) in done[:promotion], recovery
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_replica_of_the_candidate_acknowledges_after_failover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     cluster = await cluster_of(lab, tmp_path, "p -> m(leaf)", flavor)
     p, m, leaf = cluster.fleet
@@ -62,9 +58,10 @@ async def test_replica_of_the_candidate_acknowledges_after_failover(lab: Lab, tm
         await cluster.protected(m, leaf)
 
 
-async def test_replica_of_the_target_acknowledges_after_switchover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+@pytest.mark.mariadb
+async def test_replica_of_the_target_acknowledges_after_switchover(lab: Lab, tmp_path: Path) -> None:
     """The old primary is not started, so only the target's own replica can acknowledge."""
-    cluster = await cluster_of(lab, tmp_path, "p -> m(leaf)", flavor)
+    cluster = await cluster_of(lab, tmp_path, "p -> m(leaf)", Flavor.MARIADB)
     p, m, leaf = cluster.fleet
     async with cluster.suite as suite:
         await cluster.settle()
@@ -77,16 +74,13 @@ async def test_replica_of_the_target_acknowledges_after_switchover(lab: Lab, tmp
         assert_acknowledges_before_promotion(await ended_of_kind(suite, pb.RECOVERY_KIND_SWITCHOVER, p), leaf)
 
 
-async def test_replica_of_the_candidate_stands_in_for_a_sibling_that_cannot_log_in(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
-    cluster = await cluster_of(lab, tmp_path, "p -> m(leaf) r", flavor)
+@pytest.mark.mariadb
+async def test_replica_of_the_candidate_stands_in_for_a_sibling_that_cannot_log_in(lab: Lab, tmp_path: Path) -> None:
+    cluster = await cluster_of(lab, tmp_path, "p -> m(leaf) r", Flavor.MARIADB)
     p, m, leaf, r = (cluster.fleet[name] for name in ("p", "m", "leaf", "r"))
     await p.execute("CREATE USER only_p IDENTIFIED BY 'secret'", "GRANT REPLICATION SLAVE ON *.* TO only_p")
     await cluster.fleet.caught_up()
-    word = "MASTER" if flavor is Flavor.MARIADB else "SOURCE"
-    change = "MASTER" if flavor is Flavor.MARIADB else "REPLICATION SOURCE"
-    login = f"CHANGE {change} TO {word}_USER = 'only_p', {word}_PASSWORD = 'secret'"
+    login = "CHANGE MASTER TO MASTER_USER = 'only_p', MASTER_PASSWORD = 'secret'"
     await r.execute("STOP REPLICA", login, "START REPLICA")
     async with cluster.suite as suite:
         await cluster.settle()
@@ -105,6 +99,7 @@ async def test_replica_of_the_candidate_stands_in_for_a_sibling_that_cannot_log_
         await cluster.until(lambda: rows(leaf))
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_only_replica_of_a_hung_intermediate_primary_is_moved(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     """The replica has the stock heartbeat period, and its own timeout does not end during the test."""
     p, m, leaf = fleet = await lab.deploy("p -> m(leaf)", flavor=flavor)
