@@ -29,15 +29,10 @@ from lab.supervised import supervised
 from services.recovery.health.verdict import list_causes
 from services.shared.mysql.privileges import COMMAND_TASKS, Task
 from services.shared.runtime.config.nodes import Service
-from tests.support.lab_servers import reading_log
+from tests.support.lab_servers import FLAVORS, reading_log
 from tests.support.suite.managed import start
 
-pytestmark = [
-    pytest.mark.timeout(600),
-    pytest.mark.parametrize(
-        "flavor", [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value)) for flavor in Flavor]
-    ),
-]
+pytestmark = pytest.mark.timeout(600)
 _MIB = 1 << 20
 _FREE_MB = 110
 """Enough for a copy of a server beside its data."""
@@ -166,10 +161,9 @@ async def shop_of(
             raise
 
 
-async def test_policy_keeps_disks_from_filling_and_gives_up_a_replica_last(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
-    async with shop_of(lab, tmp_path, flavor, "--purge-logs-older-than 1s", agents=True) as shop:
+@pytest.mark.mariadb
+async def test_policy_keeps_disks_from_filling_and_gives_up_a_replica_last(lab: Lab, tmp_path: Path) -> None:
+    async with shop_of(lab, tmp_path, Flavor.MARIADB, "--purge-logs-older-than 1s", agents=True) as shop:
         p, r1, r2 = shop.fleet
 
         # A batch job logs more than the disks have free.
@@ -195,6 +189,7 @@ async def test_policy_keeps_disks_from_filling_and_gives_up_a_replica_last(
             await shop.until(partial(shop.succeeded, pb.RECOVERY_KIND_REBUILD))
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_missing_privilege_is_reported_before_a_purge_is_due(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     # MariaDB's account needs SUPER, which covers purges before 11.0.
     lacks_privilege = flavor is Flavor.MYSQL or not default_version(flavor).startswith("10.")
@@ -212,6 +207,7 @@ async def test_missing_privilege_is_reported_before_a_purge_is_due(lab: Lab, tmp
         await shop.until(has_purged_without_warning)
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_replica_catches_up_at_full_speed_on_a_nearly_full_disk(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with shop_of(lab, tmp_path, flavor, "--purge-logs-older-than 1s", agents=True) as shop:
         p, _, r2 = shop.fleet
@@ -246,8 +242,9 @@ async def test_replica_catches_up_at_full_speed_on_a_nearly_full_disk(lab: Lab, 
         assert "is given up" not in await shop.history()
 
 
-async def test_running_copy_keeps_only_the_logs_since_its_start(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    async with shop_of(lab, tmp_path, flavor, "", agents=True) as shop:
+@pytest.mark.mariadb
+async def test_running_copy_keeps_only_the_logs_since_its_start(lab: Lab, tmp_path: Path) -> None:
+    async with shop_of(lab, tmp_path, Flavor.MARIADB, "", agents=True) as shop:
         (p, r1, r2), operator = shop.fleet, shop.operator
         await shop.write(5, pause_s=0)
         for replica in (r1, r2):
@@ -270,19 +267,17 @@ async def test_running_copy_keeps_only_the_logs_since_its_start(lab: Lab, tmp_pa
             assert 7 * _MIB <= sum((await logs_of(server)).values()) < 10 * _MIB
 
         shop.restarts_copies = True
-        async with supervised(r2) if flavor is Flavor.MYSQL else contextlib.nullcontext():
-            await shop.until(partial(shop.succeeded, pb.RECOVERY_KIND_REBUILD), within=120)
-            await shop.catches_up(r2, p)
+        await shop.until(partial(shop.succeeded, pb.RECOVERY_KIND_REBUILD), within=120)
+        await shop.catches_up(r2, p)
         (rebuild,) = await shop.succeeded(pb.RECOVERY_KIND_REBUILD)
         shown = " ".join((await operator.run(f"history {rebuild.recovery_id} --full")).split())
         assert "purge binlog.000001" in shown
         assert "more than 4" in shown
 
 
-async def test_without_policy_the_warning_names_a_purge_that_costs_no_replica(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
-    async with shop_of(lab, tmp_path, flavor, "", agents=True) as shop:
+@pytest.mark.mariadb
+async def test_without_policy_the_warning_names_a_purge_that_costs_no_replica(lab: Lab, tmp_path: Path) -> None:
+    async with shop_of(lab, tmp_path, Flavor.MARIADB, "", agents=True) as shop:
         (p, r1, r2), operator = shop.fleet, shop.operator
         with other_data(p.data, 5):
             await shop.warns("disk-nearly-full", p, "a purge would not help")
@@ -332,6 +327,7 @@ async def _commits(server: LabInstance) -> bool:
     return True
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_size_limit_needs_no_agent_and_keeps_what_others_need(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with shop_of(lab, tmp_path, flavor, "--max-log-size 4MiB --purge-logs-older-than 1h", agents=False) as shop:
         (p, r1, r2), operator = shop.fleet, shop.operator

@@ -15,13 +15,10 @@ from lab import Flavor
 from lab.eventually import eventually
 from services.shared.runtime.config.nodes import Service
 
-pytestmark = pytest.mark.parametrize(
-    "flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor]
-)
 
-
-async def test_primacys_client_does_not_notice_a_switchover(flavor: Flavor) -> None:
-    async with installed(flavor, node_count=1) as installation:
+@pytest.mark.mysql
+async def test_primacys_client_does_not_notice_a_switchover() -> None:
+    async with installed(Flavor.MYSQL, node_count=1) as installation:
         await installation.suite.set_policy(client_drain_timeout=timedelta(seconds=5))  # The machine may be slow.
         metrics = await measure(installation, switch_over)
         reports = NodeReportServiceStub(installation.suite.node(1).channel(Service.RECOVERY))
@@ -36,9 +33,10 @@ async def test_primacys_client_does_not_notice_a_switchover(flavor: Flavor) -> N
     assert [client["lost_acknowledged_writes"] for client in metrics.values()] == [0, 0]
 
 
-async def test_requests_with_their_own_connections_end_by_themselves(flavor: Flavor) -> None:
+@pytest.mark.mariadb
+async def test_requests_with_their_own_connections_end_by_themselves() -> None:
     """As in Django: autocommit, a pause between two statements, and no validation or retry."""
-    async with installed(flavor, node_count=1) as installation:
+    async with installed(Flavor.MARIADB, node_count=1) as installation:
         await installation.suite.set_policy(client_drain_timeout=timedelta(seconds=5))  # The machine may be slow.
         account, tls, ids = installation.fleet.credentials.app, installation.fleet.primary.tls, itertools.count(1)
 

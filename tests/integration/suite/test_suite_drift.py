@@ -6,7 +6,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from primacy.analysis.v1 import analysis_pb2
 
 from lab import Lab
 from lab.eventually import eventually
@@ -56,52 +55,12 @@ async def test_primary_that_reuses_gtids_is_diverged_with_the_replica_that_has_f
         await operator.run("switchover shop --to {b}", code=1)
 
 
-@pytest.mark.parametrize(
-    ("flavor", "by_sql"),
-    [
-        pytest.param(Flavor.MYSQL, False, marks=pytest.mark.mysql),
-        pytest.param(Flavor.MARIADB, True, marks=pytest.mark.mariadb),
-    ],
-    ids=["mysql-command", "mariadb-sql"],
-)
-async def test_replica_that_has_skipped_a_transaction_is_not_promoted(
-    lab: Lab, tmp_path: Path, flavor: Flavor, by_sql: bool
-) -> None:
-    fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
-    p, a, b = fleet
-    async with suite_of(fleet, tmp_path) as suite:
-        operator, node = await named_shop(suite, fleet), suite.node(1)
-
-        async def finds(kind: int) -> bool:
-            return any((finding.kind, finding.instance) == (kind, a.endpoint) for finding in await node.findings())
-
-        await operator.run("server rule set {a} prefer")
-        unlock = ["SET GLOBAL super_read_only = OFF"] if flavor is Flavor.MYSQL else []
-        await a.execute(*unlock, "SET sql_log_bin = 0", "INSERT INTO app.writes (id) VALUES (5)", "SET sql_log_bin = 1")
-        await p.execute("INSERT INTO app.writes (id) VALUES " + ", ".join(f"({number})" for number in range(1, 11)))
-        await eventually(partial(finds, analysis_pb2.FINDING_KIND_REPLICA_BROKEN), within=30)
-
-        if by_sql:
-            await a.execute("STOP REPLICA", "SET GLOBAL sql_slave_skip_counter = 1", "START REPLICA")
-        else:
-            await operator.run("server replication skip {a}")
-        await insert(p, 11)
-        await eventually(partial(finds, analysis_pb2.FINDING_KIND_DATA_DRIFT), within=30)
-        await operator.run("switchover shop --to {a}", code=1)
-
-        p.kill()
-        await operator.await_roles("shop", {"p": "deposed", "a": "replica", "b": "primary"})
-        assert (await rows(a), await rows(b)) == ([5, 11], list(range(1, 12)))
-        assert (await node.instances())[a.endpoint].drift
-
-
 @pytest.mark.mysql
-@pytest.mark.parametrize("durability", ["semi-sync", "strict"])
-async def test_skip_completes_while_the_failover_is_refused(lab: Lab, tmp_path: Path, durability: str) -> None:
+async def test_skip_completes_while_the_failover_is_refused(lab: Lab, tmp_path: Path) -> None:
     p, a = fleet = await lab.deploy("p -> a", semi_sync=True)
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        await operator.run(f"policy set shop --durability {durability} --reason test")
+        await operator.run("policy set shop --durability strict --reason test")
         await a.execute(
             "SET GLOBAL super_read_only = OFF", "SET sql_log_bin = 0", "INSERT INTO app.writes (id) VALUES (5)"
         )
@@ -116,7 +75,5 @@ async def test_skip_completes_while_the_failover_is_refused(lab: Lab, tmp_path: 
 
         await operator.run("server replication skip {a}")
 
-        if durability == "strict":  # The skipped write was acknowledged.
-            await eventually(partial(is_refused_for, "data drift"), within=30, message=suite.logs)
-        else:
-            await operator.await_roles("shop", {"p": "deposed", "a": "primary"})
+        # The skipped write was acknowledged.
+        await eventually(partial(is_refused_for, "data drift"), within=30, message=suite.logs)

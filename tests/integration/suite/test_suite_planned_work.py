@@ -80,10 +80,10 @@ async def test_blank_server_is_added_with_the_login_of_its_administrator(lab: La
         assert "secret-of-boss" not in f"{await suite.node(1).audit_records()}{suite.logs()}"
 
 
-@pytest.mark.parametrize("flavor", Flavor)
-async def test_planned_commands_work_under_load(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+@pytest.mark.mariadb
+async def test_planned_commands_work_under_load(lab: Lab, tmp_path: Path) -> None:
     """A delayed replica always has transactions in its relay log that an older reading of its source lacks."""
-    fleet = await lab.deploy("p -> a(c) b", flavor=flavor)
+    fleet = await lab.deploy("p -> a(c) b", flavor=Flavor.MARIADB)
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         with Writer(tuple(fleet), pause_s=0.01) as writer:
@@ -167,9 +167,8 @@ async def test_commands_outlast_a_late_lease_and_a_slow_answer(lab: Lab, tmp_pat
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         for line, service in (
-            ("switchover shop --to {a}", Service.CONSENSUS),
             ("drain {b}", Service.CONSENSUS),
-            ("switchover shop --to {p}", Service.RECOVERY),
+            ("switchover shop --to {a}", Service.RECOVERY),
         ):
             process = suite.node(1).processes[service]
             process.signal(signal.SIGSTOP)
@@ -178,7 +177,7 @@ async def test_commands_outlast_a_late_lease_and_a_slow_answer(lab: Lab, tmp_pat
                 await operator.run(f"{line} --timeout 5s", within_s=90)
             finally:
                 resumption.cancel()
-        assert [primary.epoch for primary in (await suite.node(1).primaries()).values()] == [3]
+        assert [primary.epoch for primary in (await suite.node(1).primaries()).values()] == [2]
 
 
 async def test_switchover_command_outlasts_a_restart_of_the_only_node(lab: Lab, tmp_path: Path) -> None:

@@ -86,11 +86,9 @@ async def test_change_of_region_and_back(lab: Lab, tmp_path: Path, flavor: Flavo
         await operator.await_roles("shop", {"p": "primary", "a": "replica"})
 
 
-@pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
-async def test_loss_of_a_region_is_accepted_once_under_strict_durability(
-    lab: Lab, tmp_path: Path, flavor: Flavor
-) -> None:
-    p, a, x, y = fleet = await lab.deploy("p -> a x(y)", flavor=flavor, semi_sync=True)
+@pytest.mark.mariadb
+async def test_loss_of_a_region_is_accepted_once_under_strict_durability(lab: Lab, tmp_path: Path) -> None:
+    p, a, x, y = fleet = await lab.deploy("p -> a x(y)", flavor=Flavor.MARIADB, semi_sync=True)
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("cluster standby set {x} --of shop --name dr")

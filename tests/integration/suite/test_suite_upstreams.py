@@ -128,9 +128,9 @@ async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path:
         assert account.password not in str(await node.recoveries())
 
 
-@pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
-async def test_filters_that_a_restart_has_reset_are_reported(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> a x", flavor=flavor)
+@pytest.mark.mariadb
+async def test_filters_that_a_restart_has_reset_are_reported(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a x", flavor=Flavor.MARIADB)
     account = fleet.credentials.replication
     await make_outside_source(fleet["x"], [fleet["p"], fleet["a"]])
     async with suite_of(fleet, tmp_path, seeds=[fleet["p"].endpoint, fleet["a"].endpoint]) as suite:

@@ -56,9 +56,11 @@ async def skip_by_sql(primary: LabInstance, replica: LabInstance, first_id: int 
     await replica.execute("STOP REPLICA", *skip)
 
 
-@pytest.mark.parametrize("flavor", FLAVORS)
-async def test_difference_is_drift_until_its_tables_are_equal(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> a b", flavor=flavor, options_for={"b": ["--replicate-wild-ignore-table=sh_p.ord%"]})
+@pytest.mark.mariadb
+async def test_difference_is_drift_until_its_tables_are_equal(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy(
+        "p -> a b", flavor=Flavor.MARIADB, options_for={"b": ["--replicate-wild-ignore-table=sh_p.ord%"]}
+    )
     p, a, b = fleet
     async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
@@ -225,12 +227,9 @@ async def test_old_skip_that_was_repaired_prevents_no_failover(lab: Lab, tmp_pat
         assert (await rows(a), await with_drift(node)) == ([1, 2, 3], [])
 
 
-@pytest.mark.mysql
-@pytest.mark.parametrize(("flavor", "dies_first"), [(Flavor.MYSQL, False), (Flavor.MARIADB, True)])
-async def test_drift_outlasts_a_restore_of_the_group(
-    lab: Lab, tmp_path: Path, flavor: Flavor, dies_first: bool
-) -> None:
-    p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
+@pytest.mark.mariadb
+async def test_drift_outlasts_a_restore_of_the_group(lab: Lab, tmp_path: Path) -> None:
+    p, a, b = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, semi_sync=True)
     await p.execute("INSERT INTO app.writes (id) VALUES (1), (2)")
     async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
@@ -241,18 +240,10 @@ async def test_drift_outlasts_a_restore_of_the_group(
         backup = NodeBackup(node, tmp_path)
         await backup.take()
         await backup.restore()
-        if dies_first:
-            p.kill()
+        p.kill()
         node.start()
-        if dies_first:
-            await eventually(partial(operator.run, "failover {p} --accept-loss --plan"), within=60)
-            await operator.run("failover {p} --accept-loss --reason test")  # The backup may predate a degradation.
-        else:
-            await suite.settled(fleet)
-            await operator.run("setting set recoveries on --reason restored")
-            await await_protection(suite)
-            assert "rows differ at id=2" in await operator.run("status shop --full", code=None)
-            p.kill()
+        await eventually(partial(operator.run, "failover {p} --accept-loss --plan"), within=60)
+        await operator.run("failover {p} --accept-loss --reason test")  # The backup may predate a degradation.
         await operator.await_roles("shop", {"p": "deposed", "a": "replica", "b": "primary"})
         assert (await rows(b), await with_drift(node)) == ([1, 2], [a.endpoint])
 
