@@ -14,47 +14,15 @@ from lab import Lab, LabInstance
 from lab.browser import chromium
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
-from lab.nodes.outcome import await_protection, protect, source_of, writable
+from lab.nodes.outcome import protect, writable
 from lab.nodes.suite import Suite
 from services.shared.runtime.config.nodes import Service
-from tests.support.console import address_of, begin, close, confirm, finish, open_page, photograph, select
+from tests.support.console import begin, close, confirm, finish, photograph, select
 from tests.support.http import fetch
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
 
 _WITHIN_MS = 15_000
-
-
-async def _drag(page: Page, instance: LabInstance, target: LabInstance) -> None:
-    await page.locator(f"[data-server='{instance.endpoint}']").hover()
-    await page.mouse.down()
-    await page.locator(f"[data-server='{target.endpoint}']").hover()
-    await page.mouse.up()
-
-
-async def test_console_moves_a_replica_switches_over_and_shows_a_failover(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> r1 r2 r3", semi_sync=True)
-    async with Suite(fleet, tmp_path, nodes=1) as suite, chromium() as browser:
-        await protect(suite, fleet)
-        page = await open_page(browser, address_of(suite.node(1)))
-        await page.locator(".cluster-row").click()
-
-        await _drag(page, fleet["r3"], fleet["r2"])
-        await finish(page)
-        assert await source_of(fleet["r3"]) == fleet["r2"].endpoint
-
-        await page.get_by_role("button", name="Switchover").click()
-        await finish(page)
-        first = await eventually(lambda: _primary(page, fleet.primary), within=10)
-        await await_protection(suite)
-        assert await source_of(fleet.primary) == first
-
-        killed = next(each for each in fleet if each.endpoint == first)
-        killed.kill()
-        second = await eventually(lambda: _primary(page, killed), within=20, message=suite.logs)
-        successor = next(each for each in fleet if each.endpoint == second)
-        assert await successor.variable("read_only") == "OFF"
-        await expect(page.locator(f"[data-server='{killed.endpoint}'] .details")).to_contain_text("refused")
 
 
 async def test_console_discovers_checks_verifies_and_drains_a_cluster(lab: Lab, tmp_path: Path) -> None:

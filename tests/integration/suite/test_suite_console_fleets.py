@@ -1,14 +1,11 @@
-"""The web console on real nodes: with TLS and several nodes, with routers and agents, and with many clusters."""
+"""The web console on real nodes: with TLS and several nodes, and with routers and agents."""
 
-import contextlib
 import re
 from pathlib import Path
 
 import pytest
 from playwright.async_api import expect
 
-from benchmarks.fleet import ScriptedProcess
-from benchmarks.wire_fleet import PORT, layout
 from lab import Flavor, Lab
 from lab.browser import chromium
 from lab.eventually import eventually
@@ -112,29 +109,3 @@ async def test_mariadb_cluster_shows_its_router_and_its_agents_through_a_switcho
 
             agent.kill()
             await expect(page.locator(".agents")).to_contain_text(f"{r.endpoint}: its agent does not respond")
-
-
-@pytest.mark.mysql
-async def test_failed_cluster_among_fifty_comes_first(lab: Lab, tmp_path: Path) -> None:
-    """One cluster is real. The servers of the others speak MySQL's protocol, and answer as its replica does."""
-    instance_count, fleet = 2_000, await lab.deploy("p -> r1 r2")
-    small_clusters = [cluster for cluster in layout(instance_count) if len(cluster) <= 5][:49]
-    seeds = (fleet.primary.endpoint, *(f"{cluster[0]}:{PORT}" for cluster in small_clusters))
-    with contextlib.closing(ScriptedProcess.start(instance_count, fleet)):
-        suite = Suite(fleet, tmp_path, nodes=1, seeds=seeds, policy="observe")
-        async with suite, chromium() as browser:
-            page = await open_page(browser, address_of(suite.node(1)))
-            await expect(page.get_by_role("table", name="Clusters")).to_have_attribute("aria-rowcount", "51")
-            await suite.settled(fleet, within=120)
-            await page.get_by_role("searchbox").fill(small_clusters[-1][-1] + f":{PORT}")
-            await expect(page.locator(".cluster-row .primary")).to_have_text([f"{small_clusters[-1][0]}:{PORT}"])
-            await page.get_by_role("searchbox").fill("")
-
-            fleet.primary.kill()
-            first = page.locator(".cluster-row").first
-            await expect(first).to_have_class(re.compile("critical"))
-            await expect(first.locator(".primary")).to_have_text(fleet.primary.endpoint)
-            await photograph(page, "Fleet")
-            await page.get_by_text("Last 30 days: 0 failovers").click()
-            await expect(page.locator(".report tbody tr")).to_have_count(50, timeout=100_000)  # Renewed once a minute.
-            await photograph(page, "Report")

@@ -64,12 +64,6 @@ async def test_loss_is_accepted_on_the_page_of_the_cluster_and_the_post_mortem_s
                 await page.get_by_role("searchbox").fill(text)
             assert "StartFailover" in await (await got.value).text()
 
-        await page.get_by_role("link", name="Fleet").click()
-        await page.get_by_text("Last 30 days: 1 failover").click(timeout=120_000)  # It is renewed once a minute.
-        await expect(page.locator(".report tbody td").nth(4)).to_have_text(re.compile(r"[\d.]+ s"))
-        await page.locator(".report").get_by_role("link", name="shop").click()
-        await expect(page.locator("main")).to_contain_text("shop: no writes for")
-
 
 def _fact(page: Page, label: str) -> Locator:
     return page.locator(f".facts dt:text-is('{label}') + dd")

@@ -125,9 +125,9 @@ class _Desk:
         return losses
 
 
-@pytest.mark.mysql
+@pytest.mark.mariadb
 async def test_plans_of_a_protected_cluster_are_the_same_in_the_console_and_on_the_command_line(tmp_path: Path) -> None:
-    async with protected("p -> a b", Flavor.MYSQL, tmp_path) as (suite, fleet), chromium() as browser:
+    async with protected("p -> a b", Flavor.MARIADB, tmp_path) as (suite, fleet), chromium() as browser:
         p, a, b = fleet
         await suite.set_policy(durability=Durability.STRICT, degrade_after=timedelta(seconds=5))  # Plans name these.
         operator = await named_shop(suite, fleet)

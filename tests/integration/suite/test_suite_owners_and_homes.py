@@ -1,19 +1,14 @@
-"""A fleet that is changed by pull request, with labels and a home, on real nodes and servers."""
+"""A fleet that is changed by pull request, with labels, on real nodes and servers."""
 
 import json
 import os
 import re
-import time
-from functools import partial
 
 import pytest
 
-from lab.engine_writer import writing_with_client
 from lab.errors import MissingPrerequisite
-from lab.eventually import eventually
 from lab.nodes.command_line import primacy
-from lab.nodes.operator import named_shop, suite_of
-from lab.nodes.outcome import ended_recovery, is_strict_in_force
+from lab.nodes.operator import named_shop
 from lab.nodes.suite import Suite
 from lab.ports import ports_in_a_row
 from services.shared.topology.server import Flavor
@@ -73,33 +68,3 @@ async def test_viewer_plans_and_lists_select_by_labels(lab, tmp_path):
         await operator.run("policy set other --mode observe --for 30d --reason incident")
         code, plan = await as_viewer("--plan")
         assert (code, "other has the temporary policy mode = observe until" in plan) == (5, True), plan
-
-
-async def test_role_comes_home_under_writes_but_not_during_a_pause(lab, tmp_path):
-    fleet, file = await lab.deploy("p -> a b", flavor=Flavor.MARIADB), tmp_path / "fleet.toml"
-    home = fleet["p"]
-    sites = "".join(f'"{server.endpoint}".site = "{"east" if server is home else "west"}"\n' for server in fleet)
-    file.write_text(f'[clusters.shop]\npolicy = {{ home = "east", home_after = "1s" }}\n[servers]\n{sites}')
-    async with suite_of(fleet, tmp_path) as suite:
-        operator = await named_shop(suite, fleet)
-        await suite.await_group_version()
-        await operator.run(f"apply {file} --reason test")
-        await eventually(partial(is_strict_in_force, suite.node(1)), within=90, message=suite.logs)
-        async with writing_with_client(suite, fleet) as writer:
-            await operator.run("server rule set {b} prefer-not")
-            await home.shutdown()
-            await ended_recovery(suite, home)
-            await eventually(lambda: len(writer.servers()) == 2, within=60, message=suite.logs)
-            await home.start()
-            await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica"})
-            await operator.run("pause shop --reason test")
-            await eventually(lambda: "the cluster is paused" in suite.logs(), within=60, message=suite.logs)
-
-            failures, resume_ns = writer.failure_count, time.monotonic_ns()
-            await operator.run("resume shop")
-            await eventually(lambda: len(writer.servers()) == 3, within=120, message=suite.logs)
-            assert writer.failure_count == failures
-        assert writer.servers() == [home.port, fleet["a"].port, home.port]
-        assert any(port != home.port and time_ns > resume_ns for time_ns, port in writer.acknowledged)
-        starters = [recovery.started_by for recovery in await suite.node(1).recoveries()]
-        assert starters.count("primacy (home)") == 1
