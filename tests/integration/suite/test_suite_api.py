@@ -202,32 +202,33 @@ async def watch_over_http(port: int, name: str, stack: AsyncExitStack) -> tuple[
     return await reader.readline(), reader
 
 
-@pytest.mark.parametrize("name", ["WatchPrimary", "WatchEvents"])
-async def test_thousands_of_watchers_see_a_switchover(tmp_path: Path, name: str) -> None:
+async def test_thousands_of_watchers_see_a_switchover(tmp_path: Path) -> None:
     raise_file_limit()
+    names = "WatchPrimary", "WatchEvents"
     async with shop(tmp_path) as (fleet, suite), AsyncExitStack() as stack:
         node, successor = suite.node(1), fleet["db2"].endpoint
         port, term = http_port(node), (await node.status()).term
         await await_verdict(node, health_pb2.VERDICT_HEALTHY)
-        streams = [call(node, name, cluster="shop") for _ in range(1_000)]
-        for stream in streams:
+        streams = [(name, call(node, name, cluster="shop")) for name in names * 500]
+        for _, stream in streams:
             stack.callback(stream.cancel)
-        await asyncio.gather(*(stream.read() for stream in streams))
+        await asyncio.gather(*(stream.read() for _, stream in streams))
         readers = []
-        for _ in range(rpc.MAX_STREAMS_OF_CALLER // 250):
+        for name in names * (rpc.MAX_STREAMS_OF_CALLER // 500):
             for status, reader in await asyncio.gather(*(watch_over_http(port, name, stack) for _ in range(250))):
                 assert b" 200 " in status
-                readers.append(reader)
+                readers.append((name, reader))
         assert len(readers) == 5_000
 
-        refused = await fetch(port, _METHODS[name].path, {"cluster": "shop"})
-        assert (refused.status, refused.json["error"]["details"][0]["debug"]["reason"]) == (429, "TOO_MANY_STREAMS")
-        assert "5000" in refused.json["error"]["message"]
+        for name in names:
+            refused = await fetch(port, _METHODS[name].path, {"cluster": "shop"})
+            assert (refused.status, refused.json["error"]["details"][0]["debug"]["reason"]) == (429, "TOO_MANY_STREAMS")
+            assert "5000" in refused.json["error"]["message"]
         assert (await fetch(port, _METHODS["GetPrimary"].path, {"cluster": "shop"})).status == 200
 
         await Operator(suite, fleet).run("switchover shop --to {db2}", within_s=60)
 
-        async def await_successor(stream: Any) -> None:
+        async def await_successor(name: str, stream: Any) -> None:
             response = await stream.read()
             if name == "WatchPrimary":
                 while not response.changed:
@@ -237,16 +238,16 @@ async def test_thousands_of_watchers_see_a_switchover(tmp_path: Path, name: str)
                 while successor not in (event.primary for event in response.events):
                     response = await stream.read()
 
-        await asyncio.gather(*map(await_successor, streams))
-        field = "primary" if name == "WatchEvents" else "endpoint"
-        for reader in readers:
+        await asyncio.gather(*(await_successor(name, stream) for name, stream in streams))
+        for name, reader in readers:
+            field = "primary" if name == "WatchEvents" else "endpoint"
             await reader.readuntil(f'"{field}": "{successor}"'.encode())
         assert (await node.status()).term == term
 
         await stack.aclose()
 
         async def is_admitted() -> bool:
-            return b" 200 " in (await watch_over_http(port, name, stack))[0]
+            return b" 200 " in (await watch_over_http(port, "WatchPrimary", stack))[0]
 
         await eventually(is_admitted, within=30)
 

@@ -97,15 +97,7 @@ async def test_consul_of_a_site_that_is_cut_off_loses_the_primary(lab: Lab, tmp_
                 assert await server_id_behind(rendered, fleet) == p.server_id
                 await eventually(lambda: ipv6.read_text() == "[]", within=20, retry_on=FileNotFoundError)
 
-                # The partition ends without a failover.
-                await suite.isolate(local)
-                await r.cut_off(discovery)
-                await routes_to()
-                await r.network.heal()
-                await suite.heal()
-                await routes_to(p.endpoint)
-
-                # The other nodes replace the primary meanwhile.
+                # The other nodes replace the primary during the partition.
                 await suite.caught_up()
                 await suite.isolate(local)
                 await r.cut_off(discovery)

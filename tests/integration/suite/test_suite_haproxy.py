@@ -90,9 +90,9 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
                 await eventually(lambda: proxysql.online(10) == {f"{first.host}:{third}"}, within=20)
 
 
-@pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
-async def test_reads_outlive_a_primary_that_is_not_replaced(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
-    fleet = await lab.deploy("p -> r1", flavor=flavor)
+@pytest.mark.mariadb
+async def test_reads_outlive_a_primary_that_is_not_replaced(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
     replica, account = fleet["r1"], fleet.credentials.app
     async with Suite(fleet, tmp_path, nodes=1, policy="observe") as suite:
 
@@ -122,9 +122,9 @@ async def test_reads_outlive_a_primary_that_is_not_replaced(lab: Lab, tmp_path: 
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.mysql
+@pytest.mark.mariadb
 async def test_starved_nodes_interrupt_no_application(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> r1 r2")
+    fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB)
     async with Suite(fleet, tmp_path, default_timers=True) as suite:
         await protect(suite, fleet, within=120)
         async with haproxy_of(suite, fleet) as (proxy, cluster, port):

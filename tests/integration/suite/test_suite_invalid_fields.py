@@ -55,18 +55,14 @@ async def reported_paths(channel: Any, path: str, request: Any) -> set[str]:
     return {violation.field for violation in details.field_violations}
 
 
-async def test_every_public_method_reports_all_invalid_fields(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> r1")
-    async with Suite(fleet, tmp_path, nodes=1) as suite:
-        await protect(suite, fleet, within=120)
-        channel = suite.node(1).channel(Service.RECOVERY)
-        messages, unreported = GetMessages(contract_files()), {}
-        for path, method in public_method_descriptors().items():
-            request_type = messages[method.input_type.removeprefix(".")]
-            fields = {name: value for name, value in INVALID.items() if name in request_type.DESCRIPTOR.fields_by_name}
-            if fields:
-                request = request_type(**fields)
-                unreported[path] = invalid_paths(request) - await reported_paths(channel, path, request)
+async def assert_all_invalid_fields_are_reported(channel: Any) -> None:
+    messages, unreported = GetMessages(contract_files()), {}
+    for path, method in public_method_descriptors().items():
+        request_type = messages[method.input_type.removeprefix(".")]
+        fields = {name: value for name, value in INVALID.items() if name in request_type.DESCRIPTOR.fields_by_name}
+        if fields:
+            request = request_type(**fields)
+            unreported[path] = invalid_paths(request) - await reported_paths(channel, path, request)
     assert len(unreported) > 80
     assert {path: fields for path, fields in unreported.items() if fields} == {}
 
@@ -104,13 +100,16 @@ async def refusal_of(channel: Any, path: str, request: Any) -> str:
     return ""
 
 
-async def test_every_public_method_takes_a_cluster_by_its_name(lab: Lab, tmp_path: Path) -> None:
+async def test_every_public_method_reports_all_invalid_fields_and_takes_a_cluster_by_name(
+    lab: Lab, tmp_path: Path
+) -> None:
     fleet = await lab.deploy("p -> r1")
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await protect(suite, fleet, within=120)
         node, replica = suite.node(1), fleet["r1"].endpoint
         assert (await primacy("cluster", "name", "set", replica, "shop", "--nodes", str(node.node))).code == 0
         channel = node.channel(Service.RECOVERY)
+        await assert_all_invalid_fields_are_reported(channel)
 
         async def refusals(cluster: str) -> dict[str, str]:
             requests = {path.rpartition("/")[2]: (path, ask) for path, ask in requests_about(cluster, replica).items()}

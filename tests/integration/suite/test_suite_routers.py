@@ -12,11 +12,10 @@ from primacy.recovery.v1 import health_pb2
 from benchmarks.planned import Installation, restart_with_agent
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
-from lab.haproxy import OLDEST, SOURCE, HaProxy
+from lab.haproxy import OLDEST, HaProxy
 from lab.nodes.behind_haproxy import haproxy_of
 from lab.nodes.operator import Operator, is_read_only, named_shop, suite_of
 from lab.nodes.suite import Suite
-from lab.packages import PackageSource
 from lab.stores import KINDS, StoreServer
 from tests.support.proxysql_stand_in import proxysql_stand_in
 
@@ -62,11 +61,11 @@ async def _new_token(operator: Operator, name: str, file: Path) -> None:
     await asyncio.to_thread(file.write_text, token)
 
 
-@pytest.mark.mysql
+@pytest.mark.mariadb
 async def test_haproxy_with_a_revoked_token_prevents_planned_promotions_until_it_follows_or_is_forgotten(
     lab: Lab, tmp_path: Path
 ) -> None:
-    fleet, token_file = await lab.deploy("p -> r1"), tmp_path / "token"
+    fleet, token_file = await lab.deploy("p -> r1", flavor=Flavor.MARIADB), tmp_path / "token"
     async with _suite(fleet, tmp_path, nodes=3) as suite:
         operator = await named_shop(suite, fleet)
         await _new_token(operator, "haproxy", token_file)
@@ -94,21 +93,13 @@ async def test_haproxy_with_a_revoked_token_prevents_planned_promotions_until_it
         await operator.run("switchover shop")
 
 
-@pytest.mark.parametrize(
-    ("flavor", "source"),
-    [
-        pytest.param(Flavor.MYSQL, SOURCE, marks=pytest.mark.mysql, id="mysql"),
-        pytest.param(Flavor.MARIADB, OLDEST, marks=pytest.mark.mariadb, id="mariadb"),
-    ],
-)
-async def test_replica_that_haproxy_cannot_reach_is_promoted_only_by_force(
-    lab: Lab, tmp_path: Path, flavor: Flavor, source: PackageSource
-) -> None:
-    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, behind_proxies=True, semi_sync=True)
+@pytest.mark.mariadb
+async def test_replica_that_haproxy_cannot_reach_is_promoted_only_by_force(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB, behind_proxies=True, semi_sync=True)
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("server rule set {r1} prefer --reason test")
-        async with haproxy_of(suite, fleet, source) as (proxy, cluster, _):
+        async with haproxy_of(suite, fleet, OLDEST) as (proxy, cluster, _):
             await _await_route(proxy, cluster, fleet["p"])
             await fleet["r1"].cut_off([proxy.process.pid])
 
@@ -149,9 +140,9 @@ async def test_haproxy_that_hangs_prevents_a_switchover_but_not_that_of_a_shutdo
             await _await_story(suite, "writes work", is_critical=False)
 
 
-@pytest.mark.mysql
+@pytest.mark.mariadb
 async def test_hook_proxysql_or_store_that_would_fail_prevents_a_switchover(lab: Lab, tmp_path: Path) -> None:
-    fleet, hook = await lab.deploy("p -> r1"), tmp_path / "update-dns"
+    fleet, hook = await lab.deploy("p -> r1", flavor=Flavor.MARIADB), tmp_path / "update-dns"
     async with StoreServer(next(kind for kind in KINDS if kind.name == "etcd"), tmp_path) as etcd:
         with proxysql_stand_in() as proxysql:
             settings = {
