@@ -4,14 +4,13 @@ from collections.abc import Sequence
 
 from services.recovery.execute.mysql.connection import SqlSession
 from services.recovery.execute.mysql.queries.appliers import HALF_TRANSACTIONS, select_waiting_appliers
-from services.recovery.execute.mysql.queries.channel_accounts import STORED_ACCOUNT, UNSTORED_ACCOUNTS
+from services.recovery.execute.mysql.queries.channel_accounts import UNSTORED_ACCOUNTS, select_stored_account
 from services.recovery.execute.mysql.queries.locks import SELECT_ROW_LOCKERS, select_locks
 from services.recovery.execute.mysql.queries.semi_sync import SEMI_SYNC_STATUS, SEMI_SYNC_VARIABLES
 from services.recovery.execute.mysql.queries.server import select_channel_settings, select_refusing, select_server
 from services.recovery.execute.session import (
     Ahead,
 )
-from services.shared.mysql.dialect import literal
 from services.shared.mysql.read_only import (
     SELECT_LOCK_OUT,
 )
@@ -43,6 +42,6 @@ def statements_of(session: SqlSession, reading: Ahead) -> Sequence[str]:
         case Ahead.HALF_TRANSACTION:
             return (HALF_TRANSACTIONS,)
         case Ahead.STORED_ACCOUNT:
-            return (STORED_ACCOUNT + literal(""),)
+            return (select_stored_account(session, ""),)
         case Ahead.START_ACCOUNT:
             return (UNSTORED_ACCOUNTS,)

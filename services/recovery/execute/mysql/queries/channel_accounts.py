@@ -20,7 +20,7 @@ from services.shared.mysql.results import Row
 from services.shared.topology.instance import Instance
 from services.shared.topology.value import altered
 
-STORED_ACCOUNT: Final = "mysql.slave_master_info WHERE Channel_name = "
+_STORED_ACCOUNT: Final = "mysql.slave_master_info WHERE Channel_name = "
 UNSTORED_ACCOUNTS: Final = "SELECT Channel_name AS channel FROM mysql.slave_master_info WHERE User_name = ''"
 """Channels started with `START REPLICA USER=… PASSWORD=…`, which keeps the account in memory only."""
 _OPERATORS_SESSION: Final = "SET SESSION sql_mode = @@GLOBAL.sql_mode"
@@ -39,12 +39,17 @@ def replication_account(session: SqlSession, channel: str) -> ReplicationAccount
 def stored_account(session: SqlSession, channel: str) -> ReplicationAccount | None:
     if session.dialect.mariadb:
         return None
-    source = STORED_ACCOUNT + literal(channel)
-    if not session.lacks_tls:
-        return _first(session, f"SELECT User_name AS user, User_password AS password FROM {source}")  # noqa: S608
-    account = _first(session, f"SELECT User_name AS user, '' AS password FROM {source}")  # noqa: S608
-    password = None if account is None else session.read_secret("User_password", source)
-    return None if account is None or password is None else ReplicationAccount(account.user, password)
+    account = _first(session, select_stored_account(session, channel))
+    if account is None or not session.lacks_tls:
+        return account
+    password = session.read_secret("User_password", _STORED_ACCOUNT + literal(channel))
+    return None if password is None else ReplicationAccount(account.user, password)
+
+
+def select_stored_account(session: SqlSession, channel: str) -> str:
+    """Return the query for the account of a MySQL channel; without TLS, it leaves out the password."""
+    password = "''" if session.lacks_tls else "User_password"
+    return f"SELECT User_name AS user, {password} AS password FROM {_STORED_ACCOUNT}{literal(channel)}"  # noqa: S608
 
 
 def replication_accounts(session: SqlSession, user: str) -> list[ReplicationUser]:
