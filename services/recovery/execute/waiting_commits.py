@@ -14,15 +14,15 @@ the sessions that have connected since step 2.
 
 from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from copy import replace
 from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import InterruptWait, Operation, RefuseAllWrites, SetReadLock
-from services.recovery.execute.session import LOCK_WAIT_TIMEOUT
+from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, Session
 from services.recovery.execute.waiting import polls
-from services.shared.mysql.errors import MysqlError, StatementFailed
+from services.shared.mysql.errors import MysqlError, ServerTimeout, StatementFailed
 from services.shared.topology.channel import TOO_MANY_CONNECTIONS
 lazy from services.recovery.execute.work import AnyWork
 
@@ -30,6 +30,10 @@ MAX_PENDING: Final = timedelta(seconds=2.5)
 """How long `read_only` may wait for the statements of killed sessions; a fence has 5 s in all."""
 _LOCK_TIMEOUT: Final = timedelta(seconds=10)
 """Much longer: the lock request must not expire while commits are acknowledged without replicas."""
+
+
+class _ServerFull(StatementFailed):
+    """A server has no room for a second session of the fence."""
 
 
 def refuse_all_writes(work: AnyWork, refusal: RefuseAllWrites, bound: timedelta) -> None:
@@ -42,12 +46,8 @@ def refuse_all_writes(work: AnyWork, refusal: RefuseAllWrites, bound: timedelta)
     for _ in polls(MAX_PENDING):
         if _try_refusal(work, refusal, bound):
             return
-        try:
+        with suppress(_ServerFull):
             _refuse_behind_read_lock(work, refusal, bound)
-        except MysqlError as error:
-            if error.number not in TOO_MANY_CONNECTIONS:
-                raise
-        else:
             return
         # Waiting commits fill the server, so the interruption alone must keep new clients out.
         if _try_refusal(work, refusal, bound):
@@ -110,10 +110,9 @@ def describe_pending(work: AnyWork, survivors: list[int]) -> str:
 @contextmanager
 def writes_queued(work: AnyWork) -> Iterator[bool]:
     """Request the global read lock for the length of a block; yield whether new writes are known to queue."""
-    with (
-        work.companion() as barrier,
-        send_pending(replace(work, session=barrier), SetReadLock(True)) as request,
-    ):
+    with ExitStack() as stack:
+        barrier = _open_barrier(work, stack)
+        request = stack.enter_context(send_pending(replace(work, session=barrier), SetReadLock(True)))
 
         def is_in_place() -> bool:
             if request.done():
@@ -122,6 +121,20 @@ def writes_queued(work: AnyWork) -> Iterator[bool]:
 
         yield any(is_in_place() for _ in polls(work.limits.fence_statement))
         work.session.kill(barrier.connection_id, work.guard)
+
+
+def _open_barrier(work: AnyWork, sessions: ExitStack) -> Session:
+    """Return a second session; raise `_ServerFull` if the server refuses it, or lets its login wait.
+
+    Clients that a full server refuses try again at once, and their logins fill its listen queue. The fence must not end
+    for that: if it gave up its first session, a privileged client would take that connection for good.
+    """
+    try:
+        return sessions.enter_context(work.companion())
+    except MysqlError as error:
+        if isinstance(error, ServerTimeout) or error.number in TOO_MANY_CONNECTIONS:
+            raise _ServerFull(error.endpoint, error.number, error.problem) from error
+        raise
 
 
 def awaits_lock(work: AnyWork, connection_id: int) -> bool:

@@ -116,15 +116,24 @@ async def test_fence_acknowledges_no_xa_commit_on_a_new_connection(lab: Lab) -> 
         world.executor.stop()
 
 
+def hold_lock(server):
+    """Return a session that has the lock `busy`, and that a fence spares."""
+    session = server.connect(account=server.credentials.management)
+    session.query("DO GET_LOCK('busy', 0)")
+    return session
+
+
 async def test_fence_of_a_full_server_acknowledges_no_client_that_takes_a_freed_connection(lab: Lab) -> None:
     world, p, r = await replaced_primary(lab, max_connections=100, behind_proxies=True)
     near, root = without_proxy(p), p.credentials.root
-    # A session that is killed in its sleep frees its connection; the next one writes at once.
-    statements = "DO SLEEP(IF(CONNECTION_ID() % 2, 60, 0))", OVERRIDE, INSERT
+    # A session that is killed while it waits for the lock frees its connection; the next one writes at once. With
+    # SLEEP, MariaDB can take two seconds for a kill.
+    statements = "DO IF(CONNECTION_ID() % 2, GET_LOCK('busy', 60), 0)", OVERRIDE, INSERT
     try:
         await world.look()
         await p.network.delay(0.01)
         with (
+            hold_lock(near),
             Crowd([near], tick_s=1) as crowd,
             Crowd([near], writers=20, tick_s=0.01, account=root, statements=statements, first_id=1000) as pool,
         ):
