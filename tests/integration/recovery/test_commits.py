@@ -27,7 +27,7 @@ from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows
 from tests.support.recovery.primary_steps import known, run_on_primary
-from tests.support.recovery.topologies import SEMI_SYNC
+from tests.support.recovery.topologies import SEMI_SYNC, record_of, with_facts
 from tests.support.recovery.writers import acknowledged, writers
 
 FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value)) for flavor in Flavor]
@@ -190,10 +190,13 @@ async def test_applications_can_commit_after_a_lossless_promotion_beside_another
         await by_hand(world, r1, SetSemiSync(source=held != ["SELECT 1"]))
         await by_hand(world, r2)
         await by_hand(world, p)
+        for server in world.fleet:
+            world.know(server, server_uuid=server.name)  # On MariaDB, discovery derives them.
         now = utc_now()
         world.know(p, semi_sync=replace(SEMI_SYNC, timeout=WAIT_FOREVER.timeout, read_time=now, wait_start_time=now))
         world.know(r1, promotion_rule=PromotionRule.PREFER)
         recovery = new_recovery(key_of(p), 7, kind)
+        record = with_facts(record_of(known(world, p)), known(world, p), starts_read_only=True)
         with r1.connect() as session:
             for statement in held:
                 session.cursor().execute(statement)
@@ -202,7 +205,8 @@ async def test_applications_can_commit_after_a_lossless_promotion_beside_another
             else:
                 p.kill()
                 world.fail()
-            finished = await world.execute(recovery, replace(DEFAULT_POLICY, loss_rule=LossRule.LOSSLESS))
+            policy = replace(DEFAULT_POLICY, loss_rule=LossRule.LOSSLESS)
+            finished = await world.execute(recovery, policy, record=record)
             assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), finished.error
             await insert(r1, 2)
         assert await r1.status("Rpl_semi_sync_master_yes_tx") == "1"
