@@ -13,7 +13,7 @@ import pytest
 from primacy.recovery.v1 import recovery_pb2
 
 from benchmarks.checkouts import checkout_of
-from lab import Fleet, Lab, LabInstance
+from lab import Flavor, Fleet, Lab, LabInstance
 from lab.errors import MissingPrerequisite
 from lab.eventually import eventually
 from lab.haproxy import HaProxy, RoutedWriter
@@ -114,14 +114,18 @@ async def skip_transaction(node: SuiteNode, primary: LabInstance, replica: LabIn
     await execute_unlogged(replica, "INSERT INTO app.writes (id) VALUES (1)")
     await primary.execute("INSERT INTO app.writes (id) VALUES (1), (2)")
     await eventually(has_recorded_conflict, within=_WITHIN_S)
-    await run(node, f"server replication skip {replica.endpoint}")
+    if replica.flavor is Flavor.MARIADB:
+        await replica.execute("STOP REPLICA", "SET GLOBAL sql_slave_skip_counter = 1", "START REPLICA")
+    else:
+        await run(node, f"server replication skip {replica.endpoint}")
 
 
 @pytest.mark.mysql
 @pytest.mark.timeout(900)
-async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous: Path) -> None:
+@pytest.mark.parametrize("flavor", Flavor, ids=lambda flavor: flavor.value)
+async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous: Path, flavor: Flavor) -> None:
     old_version = json.loads((_PREVIOUS / "schema.json").read_bytes())["group"]["version"]
-    fleet = await lab.deploy("p -> a b c drifted", semi_sync=True)
+    fleet = await lab.deploy("p -> a b c drifted", flavor=flavor, semi_sync=True)
     drifted, account = fleet["drifted"], fleet.credentials.replication
     settings = {
         **{f"PRIMACY_CONSENSUS_{name.upper()}": value for name, value in STEADY.items()},
