@@ -48,7 +48,8 @@ async def test_stock_pair_becomes_strict_and_healthy_with_one_policy_and_one_rol
         assert "primacy roll shop" in output
         assert "needs these lines" not in output
         assert not any(file.exists() for file in files.values()), "only root writes it, before a start"
-        await expect(suite, health_pb2.VERDICT_WARNING, "binary log is off")  # An alarm must not prevent the roll.
+        cluster = await expect(suite, health_pb2.VERDICT_WARNING, "may start writable")  # An alarm prevents no roll.
+        assert [reason.code for reason in cluster.replicas[0].reasons] == ["no-log"]
         status = await operator.run("status", code=None)
         assert "primacy roll shop" in status
         again = await operator.run("preflight shop --apply --yes", code=None)
