@@ -78,6 +78,12 @@ async def test_secrets_are_encrypted_or_left_out_and_the_restore_says_what_is_mi
     assert [key for key in ("hooks", "notify", "store_url", "password_file") if key not in mistakes] == [], mistakes
 
 
+def move_to(host, original):
+    """Give a restored configuration the directory and the address of a host; a user would take the former ones."""
+    address = tomllib.loads(text := host.config_file.read_text())["address"]
+    host.config_file.write_text(text.replace(original, str(host.directory)).replace(address, str(host.address)))
+
+
 @pytest.mark.parametrize("release", sorted(STORES.iterdir()), ids=lambda directory: directory.name)
 async def test_backup_of_a_release_is_restored(tmp_path, release):
     original = f"{BACKUP_ORIGIN}/host1"
@@ -87,13 +93,12 @@ async def test_backup_of_a_release_is_restored(tmp_path, release):
             for entry in archive:
                 entry.name = entry.name.removeprefix(f"{original[1:]}/")
                 archive.extract(entry, host.directory, filter="data")
-        config = tomllib.loads(text := host.config_file.read_text())
-        text = text.replace(original, str(host.directory)).replace(config["address"], str(host.address))
-        host.config_file.write_text(text)
+        move_to(host, original)
         passwords = {file: file.read_text() for file in host.config_file.parent.glob("*password")}
         (passphrase := tmp_path / "passphrase").write_text(PASSPHRASE)
 
         await host.json("node", "restore-keys", "--passphrase-file", str(passphrase))
+        move_to(host, original)  # Since 0.4.0, that restores the whole configuration too.
         await host.json("node", "force-new-group", "--i-accept-loss")
         host.keys.renew(wall_now())  # A gateway does that at its start, after 45 days.
         host.start(Service.CONSENSUS)  # Discovery would probe the ports of the former servers.
