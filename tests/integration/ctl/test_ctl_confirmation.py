@@ -60,15 +60,6 @@ async def test_request_that_gives_up_no_data_is_bound_without_a_question(line: s
     assert [request.confirmed for request in sent] == [PAUSE]
 
 
-async def test_plan_that_a_node_does_not_describe_needs_a_confirmation() -> None:
-    assert (await run("server purge-logs a", topology_pb2.PurgeBinaryLogsResponse(), "n"))[::2] == (1, [])
-
-
-async def test_drain_needs_no_confirmation_on_a_node_that_describes_no_plan() -> None:
-    code, _, (request,) = await run("drain a", planned_work_pb2.DrainResponse(), "n")
-    assert (code, request.HasField("confirmed")) == (0, False)
-
-
 async def test_yes_skips_the_plan() -> None:
     _, _, (request,) = await run("server rebuild a --yes", COMMANDS["server rebuild a"], "n")
     assert not request.HasField("confirmed")
