@@ -122,7 +122,7 @@ async def test_clients_are_disconnected_before_a_fence_by_sql():
 
 
 @pytest.mark.mariadb
-async def test_two_primaries_on_one_host_are_held_independently():
+async def test_two_primaries_on_one_host_are_fenced_independently():
     async with deploy(replace(PAIR, node_sites=("dc3",)), applications=False) as sites:
         old = await sites.primary()
         (replica,) = (server for server in sites.servers if server is not old)
@@ -146,11 +146,11 @@ async def test_two_primaries_on_one_host_are_held_independently():
                 await await_progress(others)
                 assert f"sport {neighbor.port}" not in list_rules(old)
 
-                # The neighbor's own hold begins and ends, without an error, and the first one stays.
+                # The neighbor's own hold begins and ends, without an error. The port of the killed server stays closed.
                 with stopped_nodes(sites), sites.network.blocked(host.address, neighbor.port):
                     await eventually(lambda: f"sport {neighbor.port}" in list_rules(old), within=20)
                 await await_progress(others)
-                assert f"sport {old.port}" in list_rules(old)
+                assert f"dport {old.port}" in list_rules(old), old.agent.log
             await eventually(lambda: clients.have_ended, within=60, message=lambda: old.agent.log)
             await await_progress(others)
 
