@@ -48,7 +48,7 @@ async def test_trial_begins_read_only_and_ends_with_a_routed_switchover(lab: Lab
         page = page.replace(f"{server.name}:3306", server.endpoint)
     scripts = "".join(re.findall("```sh(.*?)```", page, re.DOTALL))
     commands = [shlex.split(text) for text in re.findall("^primacy ([^>\n]+)", scripts, re.MULTILINE)]
-    observe, topology, preflight, act, name_cluster, apply, haproxy, script, switchover, status, forget = commands
+    observe, look, preflight, act, name_cluster, apply, haproxy, script, switchover, status, forget = commands
     environment = {**os.environ, "PRIMACY_NODES": f"127.0.0.1:{base_port}"}
 
     async def require(*arguments: str) -> str:
@@ -57,14 +57,15 @@ async def test_trial_begins_read_only_and_ends_with_a_routed_switchover(lab: Lab
         return done.out
 
     async def shows_all_servers() -> bool:
-        shown = await require(*topology)
+        shown = await require("topology")
         return all(endpoint in shown for endpoint in fleet.endpoints)
 
     async with running(observe, tmp_path / "data", base_port):
         await eventually(shows_all_servers, within=120)
+        assert "Next step: let primacy replace a dead primary" in await eventually(lambda: require(*look), within=120)
         report = await primacy(*preflight, environment=environment)
         assert "sync_binlog" in report.out, report.err
-        assert "REPLICATION_SLAVE_ADMIN" in report.out
+        assert "read-only-account" in report.out
 
     async with running(act, tmp_path / "data", base_port):
         await eventually(lambda: require(*name_cluster), within=120)

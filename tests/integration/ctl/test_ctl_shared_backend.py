@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Flavor, Lab
+from lab import Lab
 from lab.accounts import statements_of
 from lab.eventually import eventually
 from lab.nodes.backend_group import PASSWORD, BackendSchema
@@ -28,9 +28,9 @@ async def prints(host: Host, text: str, *command: str) -> bool:
     return True
 
 
-@pytest.mark.mariadb
+@pytest.mark.mysql
 async def test_one_of_two_nodes_fails_over_but_never_changes_the_backend(hosts: Hosts, lab: Lab) -> None:
-    fleet = await lab.deploy("p -> r; backend -> standby", flavor=Flavor.MARIADB)
+    fleet = await lab.deploy("p -> r; backend -> standby")
     primary, backend, standby = fleet["p"], fleet["backend"], fleet["standby"]
     schema = await BackendSchema.create(backend)
     first, second = map(hosts.new, ("db-a", "db-b"))
@@ -58,7 +58,7 @@ async def test_one_of_two_nodes_fails_over_but_never_changes_the_backend(hosts: 
     await eventually(lambda: prints(first, "never changes its own shared backend", *switchover), within=60)
     assert await is_writable(backend)
 
-    await eventually(lambda: prints(second, primary.endpoint, "cluster", "primaries"), within=60)
+    await eventually(lambda: prints(second, "and lose nothing", "status", primary.endpoint), within=60)
     first.kill()
     primary.kill()
     await eventually(lambda: writable([fleet["r"]]), within=120, message=second.logs)
