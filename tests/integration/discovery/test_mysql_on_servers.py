@@ -252,6 +252,7 @@ def _comparable(row: Mapping[str, Any]) -> dict[str, Any]:
     moving = {
         "age_us",
         "idle",
+        "uptime",
         "heartbeats",
         "Slave_received_heartbeats",
         "Value",
