@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import Flavor, Lab
+from lab import Lab
 from lab.accounts import statements_of
 from lab.eventually import eventually
 from lab.process import ServerProcess
@@ -27,9 +27,9 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return environment / "bin/primacy"
 
 
-@pytest.mark.mariadb
+@pytest.mark.mysql  # Without an agent, MariaDB would need a roll before its first failover.
 async def test_node_is_set_up_started_and_fails_over(program: Path, lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)
+    fleet = await lab.deploy("p -> a b")
     host = Host(tmp_path, "node")
     host.configure('mysql = { user = "generated", reader_user = "generated_reader" }\n')  # The lab has the defaults.
     primacy = ("env", "-i", f"--chdir={tmp_path}", f"PRIMACY_CONFIG={host.config_file}", str(program))

@@ -33,6 +33,12 @@ HEALTH = "grpc.health.v1.Health"
 ERROR_INFO = "google.rpc.ErrorInfo"
 BAD_REQUEST = "google.rpc.BadRequest"
 NOWHERE = "nowhere:3306"
+RECONCILE = "RECOVERY_KIND_RECONCILE"
+"""It has applied the default durability."""
+
+
+def kinds_of(listed):
+    return {recovery["kind"] for recovery in listed.get("recoveries", [])}
 
 
 def reason(answer: Answer) -> tuple[str, str]:
@@ -154,7 +160,7 @@ async def test_a_plan_changes_nothing(tool: Tool, staging: Staging) -> None:
     request = {"instance": staging.primary}
     assert (await tool.call(staging.leader.recovery, f"{RECOVERY}/Plan", request)).code == "ok"
     (listed,) = (await tool.call(staging.leader.recovery, f"{RECOVERY}/ListRecoveries", {})).messages
-    assert listed.get("recoveries", []) == []
+    assert kinds_of(listed) <= {RECONCILE}
     (refreshed,) = (
         await tool.call(staging.leader.discovery, f"{DISCOVERY}/Refresh", {"instance": staging.primary})
     ).messages
@@ -261,7 +267,7 @@ async def test_a_healthy_primary_is_not_recovered_from(tool: Tool, staging: Stag
     answer = await tool.call(staging.leader.recovery, f"{RECOVERY}/StartRecovery", request)
     assert reason(answer) == ("failed_precondition", "NO_ACTIONABLE_FINDING")
     (listed,) = (await tool.call(staging.leader.recovery, f"{RECOVERY}/ListRecoveries", {})).messages
-    assert listed.get("recoveries", []) == []
+    assert kinds_of(listed) <= {RECONCILE}
 
 
 async def assert_refused(call: Awaitable[Any], role: str) -> None:
