@@ -60,11 +60,12 @@ def test_cooldown_keeps_its_length(step_s: int, delay_s: int) -> None:
         cluster.rightful.kill()
         assert await next_write_s(fleet) < 2
         await asyncio.sleep(15)
-        with world.cut(cluster.rightful.host):  # The failover of a crashed primary would pass the cooldown.
+        with world.cut(cluster.rightful.host):
             fleet.checker.on_fault()
             assert 19 <= await next_write_s(fleet) <= 23
 
-    run(script, "p@dc1 -> r1@dc1 r2@dc2 r3@dc3", f"{STRICT} --block-period 35s", node_count=1)
+    # Not the default: the cooldown blocks only failovers that may lose writes.
+    run(script, "p@dc1 -> r1@dc1 r2@dc2 r3@dc3", "--durability async --block-period 35s", node_count=1)
 
 
 @pytest.mark.parametrize("step_s", [-3600, 3600])

@@ -84,8 +84,9 @@ def test_late_failover_proves_unacknowledged_commits_only_after_a_prompt_refusal
 def test_kill_for_a_rewind_keeps_its_proof_if_no_rewind_follows() -> None:
     async def script(fleet: Fleet) -> None:
         primary = fleet.clusters[0].rightful
+        fleet.write_once(primary, transfer_s=1.5)  # It reaches no replica before the cut.
+        await wait(fleet, 0.1)
         with fleet.world.cut(primary.host):
-            fleet.write_once(primary)
             await wait(fleet, 15)
         assert await fleet.world.until(lambda: not primary.running, 20)
         assert await fleet.workstation.run("policy set fleet --no-rewind --reason test")
