@@ -6,6 +6,7 @@ import getpass
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -166,7 +167,8 @@ async def test_commits_resume_after_a_crash_of_all_servers_if_the_primary_starts
         await start(p)
 
         await shop.commits()
-        await shop.until(shop.is_in_sync)
+        # A primary that has started writable gets no failover without an agent.
+        await shop.until(partial(is_strict_in_force, shop.suite.node(1)) if starts_writable else shop.is_in_sync)
         await shop.commits()
         await shop.assert_nothing_lost()
 

@@ -180,6 +180,15 @@ async def replica_follows_a_changed_address(cluster: Cluster, response: Response
     p, r = cluster.fleet
     await strict_replica_restarts(cluster, response)
     await cluster.run("server rule set {r} must-not")
+
+    async def knows_address() -> bool:
+        """Whether discovery has logged in there. It cannot tell later whose address that was."""
+        return (
+            f"{cluster.dns.address}:{p.port}"
+            in (await cluster.suite.node(1).instances())[endpoint_of(p)].other_endpoints
+        )
+
+    await cluster.until(knows_address)
     cluster.dns.faults = {}
     cluster.dns.move_servers()
     await p.restart()
