@@ -17,7 +17,6 @@ from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.hooks import HookCall, HookOutcome
 from services.recovery.core.model.recovery import InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.servers.record import ClusterRecord
-from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy
@@ -31,7 +30,7 @@ from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.machine_journal import MachineJournal
 from tests.support.recovery.registry import as_asynchronous
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
-from tests.support.recovery.topologies import CLUSTER, NOW, P, key, primary, replica
+from tests.support.recovery.topologies import CLUSTER, P, primary, replica
 
 FINDING: Final = Finding(CLUSTER, "shop", P, FindingKind.DEAD_PRIMARY, actionable=True)
 
@@ -195,14 +194,6 @@ async def quiet(node: Node) -> None:
         node.app.consider()
         # On a busy machine a survey is slow, and the next one is postponed beyond all of these turns.
         await asyncio.sleep(node.app._pace.rest_s if turn == 50 else 0)
-
-
-def past_failover() -> JournalRecord:
-    """Return the record of a failover from `p` to `a`, two days before the readings of the test topologies."""
-    failover = Recovery(
-        "past", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, state=RecoveryState.SUCCEEDED, successor=key("a"), epoch=2
-    )
-    return JournalRecord(failover, open=False, fencing_token=7, log_index=1, close_time=NOW - timedelta(days=2))
 
 
 def node_with(*servers: Instance, record: ClusterRecord | None, mode: Mode = Mode.ACT, **policy: Any) -> Node:
