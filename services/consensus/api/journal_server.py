@@ -30,6 +30,8 @@ from services.shared.runtime.rpc.requests import fields_from_request, optional_u
 from services.shared.runtime.security.roles import REFUSALS
 
 MAX_CHUNK_BYTES: Final = 1024 * 1024
+_MAX_STALE_RECORDS: Final = 100
+"""How many records a watcher may keep that the journal has dropped."""
 
 
 async def watch_changes[MessageT: Message](
@@ -124,9 +126,10 @@ class JournalServicer(journal_pb2_grpc.JournalServiceServicer):
         changed_since = partial(self._changed_since, only_closed=request.only_closed)
         sent: set[str] = set()
         async for revision, changed in watch_changes(self._app.loop, changed_since, progress_interval_s(context)):
-            # Only in progress messages, so that the scan does not delay the steps of a recovery.
-            journal = self._app.loop.machine.journal
-            removed = [] if changed else sorted(recovery_id for recovery_id in sent if journal.get(recovery_id) is None)
+            # The scan would delay each step of a recovery, so it waits for a pause. A busy fleet may have none.
+            journal, removed = self._app.loop.machine.journal, []
+            if not changed or len(sent) > journal.count + _MAX_STALE_RECORDS:
+                removed = sorted(recovery_id for recovery_id in sent if journal.get(recovery_id) is None)
             sent.difference_update(removed)
             sent.update(record.recovery_id for record in changed)
             yield pb.WatchRecordsResponse(revision=revision, changed=changed, removed_recovery_ids=removed)

@@ -32,6 +32,7 @@ from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.rpc.status import RemoteError, parse_error
 from services.shared.topology.convert import key_from_proto
 from tests.integration.consensus.operating import reaches
+from services.shared.runtime.rpc.progress import QUIET
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -646,7 +647,8 @@ async def test_unknown_recovery_is_told_as_such(group: Group) -> None:
         assert unknown.reason == "RECOVERY_UNKNOWN"
 
 
-async def test_stream_of_records_reports_those_that_the_journal_has_dropped(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_busy", [False, True], ids=["when idle", "without a pause"])
+async def test_stream_of_records_reports_those_that_the_journal_has_dropped(tmp_path: Path, is_busy: bool) -> None:
     async with consensus_group(tmp_path, 1, extra=STEADY) as group:
         group.members[0].start()
         async with held_lease(group) as (leader, token):
@@ -658,10 +660,12 @@ async def test_stream_of_records_reports_those_that_the_journal_has_dropped(tmp_
                 return recovery_id
 
             oldest = await add_closed()
-            stream = leader.journal.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True), timeout=100)
+            request = journal_pb2.WatchRecordsRequest(only_closed=True)
+            stream = leader.journal.WatchRecords(request, timeout=100, metadata=QUIET if is_busy else ())
             await read(stream)
-            for _ in range(MAX_CLOSED // 20 + 1):
+            for _ in range(MAX_CLOSED // 20 + (10 if is_busy else 1)):
                 await asyncio.gather(*(add_closed() for _ in range(20)))
-            while oldest not in (await read(stream)).removed_recovery_ids:
+            while oldest not in (message := await read(stream)).removed_recovery_ids:
                 pass
+            assert bool(message.changed) is is_busy
             stream.cancel()

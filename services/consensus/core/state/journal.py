@@ -85,6 +85,10 @@ class Journal:
         newest = max((recovery.newest_index for recovery in self._recoveries.values()), default=0)
         self._changes: ChangeIndex[str] = ChangeIndex(known_from=newest)
 
+    @property
+    def count(self) -> int:
+        return len(self._recoveries)
+
     def get(self, recovery_id: str) -> RecoveryRecord | None:
         return self._recoveries.get(recovery_id)
 
