@@ -1,16 +1,18 @@
 """A pytest plugin that selects what one run of CI takes from `make test-full`: the fixed tests, and one share.
 
-The share of a test follows from its name, so that a new test moves no other.
+The files are divided by their recorded durations. The share of a new file follows from its name, so it moves no other.
 """
 
-import hashlib
 from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Final, Self
+from zlib import crc32
 
 import pytest
 
+from tests.ci.durations import file_of, read_durations
 from tests.ci.steps import StepCoverage
 
 ALWAYS: Final = (
@@ -19,13 +21,6 @@ ALWAYS: Final = (
     "tests/contract/test_contract_repository.py",
 )
 CONSENSUS: Final = ("tests/consensus/", "tests/contract/store/", "tests/integration/consensus/")
-SPLIT: Final = (
-    "tests/integration/agent/",
-    "tests/integration/recovery/",
-    "tests/integration/suite/",
-    "tests/simulation/",
-)
-"""Here, each test has servers of its own, and files take minutes. Other files stay whole, with their fixtures."""
 
 
 @dataclass(frozen=True)
@@ -42,28 +37,36 @@ class Share:
             raise ValueError(text)
         return cls(number, count)
 
-    def __contains__(self, node_id: str) -> bool:
-        name = node_id if node_id.startswith(SPLIT) else node_id.partition("::")[0]
-        return int.from_bytes(hashlib.sha256(name.encode()).digest()) % self.count + 1 == self.number
+
+def divide_files(durations: Mapping[str, int], count: int) -> dict[str, int]:
+    """Return the number of each file's share: the longest file first, each into the share that is shortest so far."""
+    totals, numbers = dict.fromkeys(range(1, count + 1), 0), {}
+    for name in sorted(durations, key=lambda name: (-durations[name], name)):
+        numbers[name] = min(totals, key=totals.__getitem__)
+        totals[numbers[name]] += durations[name]
+    return numbers
 
 
 class Selection:
     """Deselects the tests of other shares, and counts them by directory."""
 
-    def __init__(self, share: Share, whole: tuple[str, ...]) -> None:
+    def __init__(self, share: Share, whole: tuple[str, ...], durations: Mapping[str, int]) -> None:
         self._share = share
         self._whole = whole
+        self._numbers = divide_files({name: s for name, s in durations.items() if name not in ALWAYS}, share.count)
         self._left_out: dict[str, int] = {}
 
     def _takes(self, item: pytest.Item) -> bool:
-        return item.nodeid in self._share or item.nodeid.startswith(self._whole) or any(item.iter_markers("core"))
+        name = file_of(item.nodeid)
+        number = self._numbers.get(name) or crc32(name.encode()) % self._share.count + 1
+        return number == self._share.number or name.startswith(self._whole) or any(item.iter_markers("core"))
 
     @pytest.hookimpl(trylast=True)  # After `-m` has selected by markers.
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
         others = [item for item in items if not self._takes(item)]
         items[:] = filter(self._takes, items)
         config.hook.pytest_deselected(items=others)
-        self._left_out = dict(Counter(str(PurePosixPath(item.nodeid.partition("::")[0]).parent) for item in others))
+        self._left_out = dict(Counter(str(PurePosixPath(file_of(item.nodeid)).parent) for item in others))
         if hasattr(config, "workeroutput"):  # With xdist, only the workers collect.
             config.workeroutput["left_out"] = self._left_out
 
@@ -85,6 +88,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if share := config.getoption("--share"):
         whole = (*ALWAYS, *CONSENSUS) if config.getoption("--with-consensus") else ALWAYS
-        config.pluginmanager.register(Selection(share, whole))
+        config.pluginmanager.register(Selection(share, whole, read_durations(config.rootpath)))
         if not config.option.collectonly:
             config.pluginmanager.register(StepCoverage())
