@@ -29,10 +29,10 @@ from lab.nodes.consensus_group import (
 )
 from services.consensus.core.state.journal import MAX_CLOSED
 from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.progress import QUIET
 from services.shared.runtime.rpc.status import RemoteError, parse_error
 from services.shared.topology.convert import key_from_proto
 from tests.integration.consensus.operating import reaches
-from services.shared.runtime.rpc.progress import QUIET
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
