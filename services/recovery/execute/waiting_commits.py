@@ -14,13 +14,13 @@ the sessions that have connected since step 2.
 
 from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from copy import replace
 from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import InterruptWait, Operation, RefuseAllWrites, SetReadLock
-from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, Session
+from services.recovery.execute.session import LOCK_WAIT_TIMEOUT
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import MysqlError, ServerTimeout, StatementFailed
 from services.shared.topology.channel import TOO_MANY_CONNECTIONS
@@ -32,8 +32,8 @@ _LOCK_TIMEOUT: Final = timedelta(seconds=10)
 """Much longer: the lock request must not expire while commits are acknowledged without replicas."""
 
 
-class _ServerFull(StatementFailed):
-    """A server has no room for a second session of the fence."""
+class _LoginTimeout(ServerTimeout):
+    """A second login has had no answer, while the first session of the fence is still open."""
 
 
 def refuse_all_writes(work: AnyWork, refusal: RefuseAllWrites, bound: timedelta) -> None:
@@ -46,8 +46,14 @@ def refuse_all_writes(work: AnyWork, refusal: RefuseAllWrites, bound: timedelta)
     for _ in polls(MAX_PENDING):
         if _try_refusal(work, refusal, bound):
             return
-        with suppress(_ServerFull):
+        try:
             _refuse_behind_read_lock(work, refusal, bound)
+        except MysqlError as error:
+            # Clients that a full server refuses try again at once, and fill its listen queue. If the fence ended for
+            # that, a privileged client would take its connection for good.
+            if error.number not in TOO_MANY_CONNECTIONS and not isinstance(error, _LoginTimeout):
+                raise
+        else:
             return
         # Waiting commits fill the server, so the interruption alone must keep new clients out.
         if _try_refusal(work, refusal, bound):
@@ -111,7 +117,10 @@ def describe_pending(work: AnyWork, survivors: list[int]) -> str:
 def writes_queued(work: AnyWork) -> Iterator[bool]:
     """Request the global read lock for the length of a block; yield whether new writes are known to queue."""
     with ExitStack() as stack:
-        barrier = _open_barrier(work, stack)
+        try:
+            barrier = stack.enter_context(work.companion())
+        except ServerTimeout as error:
+            raise _LoginTimeout(error.endpoint, error.number, error.problem) from error
         request = stack.enter_context(send_pending(replace(work, session=barrier), SetReadLock(True)))
 
         def is_in_place() -> bool:
@@ -121,20 +130,6 @@ def writes_queued(work: AnyWork) -> Iterator[bool]:
 
         yield any(is_in_place() for _ in polls(work.limits.fence_statement))
         work.session.kill(barrier.connection_id, work.guard)
-
-
-def _open_barrier(work: AnyWork, sessions: ExitStack) -> Session:
-    """Return a second session; raise `_ServerFull` if the server refuses it, or lets its login wait.
-
-    Clients that a full server refuses try again at once, and their logins fill its listen queue. The fence must not end
-    for that: if it gave up its first session, a privileged client would take that connection for good.
-    """
-    try:
-        return sessions.enter_context(work.companion())
-    except MysqlError as error:
-        if isinstance(error, ServerTimeout) or error.number in TOO_MANY_CONNECTIONS:
-            raise _ServerFull(error.endpoint, error.number, error.problem) from error
-        raise
 
 
 def awaits_lock(work: AnyWork, connection_id: int) -> bool:
